@@ -117,6 +117,26 @@ void ParseRun(const std::string& text, ModelInfo& info) {
   info.run = LabelOf(Member(run, "label"));
 }
 
+RunRecord ParseRunRecord(const std::string& text) {
+  const Json run = ParseObject(text);
+  const auto id_of = [&run](const char* key) -> uint64_t {
+    const Json& id = Member(run, key);
+    return id.is_number_unsigned() ? id.get<uint64_t>() : 0;
+  };
+  return {.phase = TextOf(Member(run, "phase")),
+          .label = LabelOf(Member(run, "label")),
+          .id = id_of("id"),
+          .day = id_of("day"),
+          .error = TextOf(Member(run, "error")),
+          .anew = TextOf(Member(run, "anew"))};
+}
+
+std::string WithRunError(const std::string& run, const std::string& error) {
+  Json json = ParseObject(run);
+  json["error"] = error;
+  return Dump(json);
+}
+
 std::vector<std::string> EarlierRunRecords() {
   constexpr int kRunBuckets = 32;
   std::vector<std::string> names;
@@ -172,7 +192,11 @@ std::string ContinuedRun(const std::string& run, const ModelInfo& model,
                          std::optional<uint64_t> step) {
   Json json = ParseObject(run);
   if (json.is_null()) return run;
-  for (const char* key : {"job", "job_step", "phase"}) json.erase(key);
+  // The state of a version that was published during a run is not its result.
+  if (Member(json, "phase") == "unfinished") json.erase("id");
+  for (const char* key : {"job", "job_step", "phase", "error", "anew"}) {
+    json.erase(key);
+  }
   if (model.dense == "allreduce") json["phase"] = "continued";
   if (step) json["step"] = *step;
   return Dump(json);

@@ -33,6 +33,22 @@ absl::StatusOr<Manifest> ParseManifest(std::string text);
 // Sets the step, the phase and the label from the record "run", as far as it
 // has them.
 void ParseRun(const std::string& text, ModelInfo& info);
+
+// What the record "run" says of the run that trained the model last. An absent
+// key gives 0 or "".
+struct RunRecord {
+  std::string phase;
+  std::string label;
+  uint64_t id = 0;
+  uint64_t day = 0;   // as in versions::Version
+  std::string error;  // why it has failed
+  // The model's name, if the model began anew in a run that was to resume it.
+  std::string anew;
+};
+RunRecord ParseRunRecord(const std::string& text);
+// Returns the record "run" of a run that has failed with `error`.
+std::string WithRunError(const std::string& run, const std::string& error);
+
 // Returns the names of the records that hold the runs before those in "runs".
 std::vector<std::string> EarlierRunRecords();
 

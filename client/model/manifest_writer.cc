@@ -36,10 +36,13 @@ std::string FormatManifest(const Manifest& manifest) {
 }
 
 std::string FormatRun(RunPhase phase, const std::string& label,
-                      const std::map<std::string, double>& metrics) {
+                      const std::map<std::string, double>& metrics,
+                      RunIds ids) {
   Json run;
   run["phase"] = phase == RunPhase::kFinished ? "finished" : "unfinished";
   if (!label.empty()) run["label"] = label;
+  if (ids.id != 0) run["id"] = ids.id;
+  if (ids.day != 0) run["day"] = ids.day;
   for (const auto& [name, value] : metrics) {
     if (std::isfinite(value)) run["metrics"][name] = value;
   }

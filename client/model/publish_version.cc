@@ -10,6 +10,7 @@
 #include "client/model/finite_check.h"
 #include "client/model/names.h"
 #include "client/model/publication.h"
+#include "client/model/publish_checks.h"
 #include "client/model/saved_model.h"
 #include "client/model/version_operations.h"
 #include "client/model/version_shapes.h"
@@ -198,6 +199,10 @@ class PublishAttempt {
                                                    .done = sizes.rows,
                                                    .total = sizes.rows,
                                                    .attempt = cut}));
+    // After that report, so that a refusal does not end a training loop.
+    if (!options_.force) {
+      PARAMO_RETURN_IF_ERROR(CheckNoDataLoss(cluster_, model.info));
+    }
     PARAMO_ASSIGN_OR_RETURN(const auto unchecked,
                             CheckSavedValues(saved, options_.allow_non_finite));
     warnings_.insert(warnings_.end(), unchecked.begin(), unchecked.end());
@@ -239,6 +244,12 @@ class PublishAttempt {
   void AddRunMetrics(const SavedModel& saved) {
     const auto run = saved.records.find("run");
     if (run == saved.records.end()) return;
+    const RunRecord record = ParseRunRecord(run->second.value);
+    if (record.phase == "finished" &&
+        !saved.model.manifest.worker_job.empty()) {
+      version_.run_id = record.id;
+      version_.day = record.day;
+    }
     std::map<std::string, double> all = version_.metrics;
     all.merge(ParseRunMetrics(run->second.value));
     const auto expires = [](const ModelEntry& entry) {
@@ -347,6 +358,9 @@ absl::StatusOr<VersionInfo> PublishVersion(Cluster& cluster,
     PARAMO_ASSIGN_OR_RETURN(const auto registry,
                             versions::Registry::Open(url, name));
     PARAMO_RETURN_IF_ERROR(registry.CheckCanAdd());
+    if (!options.force) {
+      PARAMO_RETURN_IF_ERROR(CheckLastRun(cluster, name, registry));
+    }
     FaultPoint("client.publish.planned");
     PARAMO_ASSIGN_OR_RETURN(const Date now, client::FetchClusterDate(cluster));
     PublishAttempt attempt(cluster, registry, options, now);

@@ -68,6 +68,13 @@ absl::StatusOr<SavedModel> ReadSavedModel(BlobStore& store,
   return ReadModelRecords(store, snapshot, name, all, nullptr);
 }
 
+absl::StatusOr<SavedModel> ReadSavedVersion(const versions::Registry& registry,
+                                            const versions::Version& version,
+                                            const std::string& name) {
+  PARAMO_ASSIGN_OR_RETURN(const auto snapshot, registry.LoadManifest(version));
+  return ReadSavedModel(registry.store(), snapshot, name);
+}
+
 absl::StatusOr<SavedModel> ReadModelToPublish(BlobStore& store,
                                               const v1::Manifest& snapshot,
                                               const std::string& name,

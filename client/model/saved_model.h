@@ -8,6 +8,7 @@
 
 #include "client/model/catalog.h"
 #include "common/snapshot/manifest.h"
+#include "common/versions/registry.h"
 #include "paramo/records.h"
 
 namespace paramo::model {
@@ -25,6 +26,11 @@ struct SavedModel {
 absl::StatusOr<SavedModel> ReadSavedModel(BlobStore& store,
                                           const v1::Manifest& snapshot,
                                           const std::string& name);
+
+// The same for a version. Errors: also those of Registry::LoadManifest
+absl::StatusOr<SavedModel> ReadSavedVersion(const versions::Registry& registry,
+                                            const versions::Version& version,
+                                            const std::string& name);
 
 // The same for a snapshot that `cluster` has just written, at a cost that does
 // not depend on the model's age. The result lacks the training state and all

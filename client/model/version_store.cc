@@ -15,8 +15,6 @@
 namespace paramo::model {
 namespace {
 
-constexpr char kVersionsRecord[] = "versions";
-
 // A copy or a restore changes the table's id, and a rename the name.
 std::string IdentityOf(Cluster& cluster, const std::string& model,
                        const TableInfo& table) {

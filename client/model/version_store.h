@@ -9,6 +9,8 @@
 
 namespace paramo::model {
 
+inline constexpr char kVersionsRecord[] = "versions";
+
 // `table` is the model's record store.
 // Errors: FAILED_PRECONDITION  the record is absent, or is that of another
 // model

@@ -8,6 +8,7 @@
 #include "client/model/version_shapes.h"
 #include "common/base/fault_point.h"
 #include "common/base/status.h"
+#include "common/versions/gate.h"
 #include "common/versions/retention.h"
 #include "paramo/v1/manifest.pb.h"
 
@@ -188,11 +189,18 @@ Result<std::vector<AliasChange>> ModelVersions::History() const {
 
 Result<AliasChange> ModelVersions::Promote(const std::string& version,
                                            const AliasOptions& options) const {
+  const auto change = [&](VersionList& list, AliasMove& move) -> absl::Status {
+    const absl::StatusOr<versions::Version> found = list.Find(version);
+    if (found.ok() && !options.force) {
+      PARAMO_RETURN_IF_ERROR(versions::CheckGate(list, options.alias, *found));
+    }
+    return list.Promote(version, move);
+  };
   const auto promote = [&](const Registry& registry, const VersionList&) {
     return MoveAlias(
         registry, model_, options,
         [&](const VersionList& recent) { return recent.MayLack(version); },
-        [&](auto& list, auto& move) { return list.Promote(version, move); });
+        change);
   };
   return WithRegistry<AliasChange>("promote", promote);
 }

@@ -100,7 +100,7 @@ VersionInfo PublishNamedModel(ClusterHandle& handle, const std::string& name,
                               const std::string& notes,
                               std::optional<uint32_t> keep, bool make_default,
                               const std::vector<std::string>& allow_non_finite,
-                              const pybind11::object& before_cut) {
+                              bool force, const pybind11::object& before_cut) {
   bool is_cut = before_cut.is_none();
   const auto go_on = [&](const SnapshotProgress& now) {
     if (is_cut) return !SignalRaised();
@@ -120,7 +120,8 @@ VersionInfo PublishNamedModel(ClusterHandle& handle, const std::string& name,
                          .keep = keep,
                          .progress = go_on,
                          .make_default = make_default,
-                         .allow_non_finite = allow_non_finite});
+                         .allow_non_finite = allow_non_finite,
+                         .force = force});
   });
 }
 
@@ -172,7 +173,7 @@ void BindVersions(pybind11::module_& module) {
                                     x.unix_ms / 1e3, x.notes, x.warnings);
       });
   pybind11::class_<AliasOptions>(module, "AliasOptions")
-      .def(pybind11::init<std::string, std::string>());
+      .def(pybind11::init<std::string, std::string, bool>());
   pybind11::class_<ModelVersions>(module, "ModelVersions")
       .def(pybind11::init<std::string, std::string>())
       .def("all", AwaitedMethod(&ModelVersions::List))

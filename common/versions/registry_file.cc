@@ -77,6 +77,8 @@ RegistryFile FromJson(const Json& json) {
     if (item.contains("shapes_hash")) {
       version.shapes_hash = item.at("shapes_hash").get<uint64_t>();
     }
+    if (item.contains("run_id")) item.at("run_id").get_to(version.run_id);
+    if (item.contains("day")) item.at("day").get_to(version.day);
     file.list.versions[version.number] = version;
   }
   for (const Json& item : json.at("history")) {
@@ -127,6 +129,8 @@ std::string EncodeRegistryFile(const RegistryFile& file) {
     if (version.step) item["step"] = *version.step;
     if (!version.run.empty()) item["run"] = version.run;
     if (version.shapes_hash) item["shapes_hash"] = *version.shapes_hash;
+    if (version.run_id != 0) item["run_id"] = version.run_id;
+    if (version.day != 0) item["day"] = version.day;
   }
   for (const AliasMove& move : file.list.history) {
     VisitMove(move, WriterOf(json["history"].emplace_back()));

@@ -35,6 +35,10 @@ struct Version {
   std::string run;  // the label of the run that trained it, if any
   // Equal for versions whose entries have the same names and shapes.
   std::optional<uint64_t> shapes_hash = {};
+  // Of the finished run of paramo-worker whose result it is; otherwise 0. `day`
+  // is also 0 if the job file had no section `release`.
+  uint64_t run_id = 0;
+  uint64_t day = 0;
 };
 
 struct AliasMove {

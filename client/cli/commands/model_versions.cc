@@ -235,6 +235,10 @@ int RunModelPublish(const Args& args) {
              "a tensor that may hold NaN or infinity; repeatable")
       .Unit("NAME")
       .FlagOnly();
+  config
+      .Switch("force", options.force,
+              "publish despite a failed run, a data loss or a lost model")
+      .FlagOnly();
   flags.cluster.AddTo(config);
   config.Check([&] { return ParseVersionMetrics(metrics, options.metrics); });
   config.Example("paramo model publish shop --store models --metric auc=0.81");
@@ -272,6 +276,8 @@ int RunModelPromote(const Args& args) {
   AliasOptions options;
   AddVersionArgument(config, version);
   AddAliasFlags(config, options);
+  config.Switch("force", options.force, "promote even if the gate refuses")
+      .FlagOnly();
   flags.AddOptionalCluster(config);
   config.Example("paramo model promote shop 7 --alias staging");
   if (auto status = config.ParseMain(args)) return *status;

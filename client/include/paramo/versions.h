@@ -58,6 +58,7 @@ struct AliasChange {
 struct AliasOptions {
   std::string alias = "production";  // [a-z][a-z0-9._-]{0,63}
   std::string notes = {};            // for the history; at most 4,096 bytes
+  bool force = false;                // Promote only: skip the gate
 };
 
 // The versions of one model in one store. It needs no cluster, and each change
@@ -79,7 +80,9 @@ class ModelVersions {
   Result<std::vector<AliasChange>> History() const;
 
   // Creates or moves an alias.
-  // Errors: DATA_LOSS if a file of the version is missing or truncated
+  // Errors: DATA_LOSS            a file of the version is missing or truncated
+  //         FAILED_PRECONDITION  the gate refuses the version, for the reason
+  //                              in the message (docs/serve/versions.md)
   Result<AliasChange> Promote(const std::string& version,
                               const AliasOptions& options = {}) const;
   // Undoes the alias's last promotion that is not yet undone.
@@ -131,6 +134,9 @@ struct PublishOptions {
   // The parameters and buffers that may hold NaNs and infinities.
   std::vector<std::string> allow_non_finite = {};
   bool full = false;  // share no files with earlier versions
+  // Publish despite a failed run, an unacknowledged data loss, or a model that
+  // began anew although it was to resume.
+  bool force = false;
 };
 
 // Makes the next version from one consistent cut, while training continues.
@@ -139,7 +145,7 @@ struct PublishOptions {
 //                              tensor holds a NaN; a parameter or a running
 //                              statistic holds an infinity; the store ignores
 //                              conditional writes; a table of the model is
-//                              missing
+//                              missing; a case of PublishOptions::force
 // Cost:   the rows changed since the last version
 Result<VersionInfo> PublishModel(Cluster& cluster, const std::string& model,
                                  const PublishOptions& options = {});

@@ -131,6 +131,7 @@ class Models:
         keep: int | None = None,
         make_default: bool = False,
         allow_non_finite: Collection[str] = (),
+        force: bool = False,
     ) -> Version:
         """Makes the model's next version, while other processes train it.
 
@@ -147,15 +148,17 @@ class Models:
                 a publish to another store warns that the default remains.
             allow_non_finite: the names of parameters and buffers that may hold
                 NaNs and infinities.
+            force: publishes despite a failed run, an unacknowledged data loss,
+                or a model that began anew although it was to resume.
 
         Raises:
             InvalidArgument: a malformed URL, metric or note.
             FailedPrecondition: the model has no store yet; its workers have
-                not saved their dense layers; a tensor holds a NaN; or a
-                parameter or running statistic holds an infinity.
+                not saved their dense layers; a tensor holds a NaN; a parameter
+                or running statistic holds an infinity; or a case of `force`.
         """
         request = PublishRequest(
-            store, metrics, notes, keep, make_default, allow_non_finite
+            store, metrics, notes, keep, make_default, allow_non_finite, force
         )
         self._cluster._before_write()
         with self._cluster._around_snapshot():

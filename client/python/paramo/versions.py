@@ -92,14 +92,23 @@ class Versions:
         return [_change_of(change) for change in self._core.history()]
 
     def promote(
-        self, version: Reference, alias: str = "production", *, notes: str = ""
+        self,
+        version: Reference,
+        alias: str = "production",
+        *,
+        notes: str = "",
+        force: bool = False,
     ) -> AliasChange:
         """Creates or moves an alias. `notes` are recorded with the change.
 
         Like `rollback`, it warns if a parameter or buffer has another shape
         than in the alias's previous version, or exists in only one of the two.
+
+        Raises:
+            FailedPrecondition: without `force`, the gate refuses the version
+                (docs/serve/versions.md#the-gate). The message has the figures.
         """
-        options = _alias_options(alias, notes)
+        options = _alias_options(alias, notes, force)
         return _change_of(self._core.promote(self._reference(version), options))
 
     def rollback(
@@ -162,6 +171,7 @@ class PublishRequest:
         keep: int | None,
         make_default: bool,
         allow_non_finite: Collection[str],
+        force: bool = False,
     ) -> None:
         if not isinstance(metrics, Mapping | None):
             raise _invalid("metrics", metrics, "a dict of numbers")
@@ -170,6 +180,7 @@ class PublishRequest:
             raise _invalid("allow_non_finite", names, "a list of names")
         self.store = "" if store is None else _url(store)
         self.allow_non_finite = [_text("a tensor's name", x) for x in names]
+        self._force = bool(force)
         self._metrics = {
             _text("a metric's name", name): _number(name, value)
             for name, value in (metrics or {}).items()
@@ -204,7 +215,9 @@ class PublishRequest:
         """
         options = self._metrics, *self._arguments, self.allow_non_finite
         return version_of(
-            core.publish_model(cluster, model, self.store, *options, before_cut)
+            core.publish_model(
+                cluster, model, self.store, *options, self._force, before_cut
+            )
         )
 
 
@@ -223,8 +236,11 @@ def _change_of(change: core.AliasChange) -> AliasChange:
     return AliasChange(alias, action, *moved, time, notes, tuple(problems))
 
 
-def _alias_options(alias: str, notes: str) -> core.AliasOptions:
-    return core.AliasOptions(_text("alias", alias), _text("notes", notes))
+def _alias_options(
+    alias: str, notes: str, force: bool = False
+) -> core.AliasOptions:
+    texts = _text("alias", alias), _text("notes", notes)
+    return core.AliasOptions(*texts, bool(force))
 
 
 def _url(store: Any) -> str:

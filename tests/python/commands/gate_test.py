@@ -1,0 +1,86 @@
+"""Which versions a promotion refuses, by their metrics."""
+
+from pathlib import Path
+
+import pytest
+from support.snapshots import cli, cli_error
+from support.worker_runs import JOB, run, write_job
+
+import paramo
+from paramo.errors import FailedPrecondition
+from paramo.records import Records
+
+
+def share(value, examples=100_000):
+    return {"train_mean_label": value, "train_examples": examples}
+
+
+def mean(value, deviation=10):
+    return share(value) | {"train_label_deviation": deviation}
+
+
+def loss(end, error=None):
+    metrics = {"start_log_loss": 0.5, "held_out_log_loss": end}
+    return metrics | ({"loss_change_error": error} if error else {})
+
+
+@pytest.fixture
+def publish(tmp_path, monkeypatch, address, cluster, name):
+    """Publishes a small model with the given metrics and no others."""
+    monkeypatch.chdir(tmp_path)
+    Path("a.csv").write_text("y,user\n" + "0,a\n1,b\n" * 100)
+    write_job({"format": "csv", "file": "a.csv"}, job=name)
+    run(JOB, f"--address={address}")
+    Records(cluster, f"{name}.model").commit({"run": None})
+    return lambda metrics: cluster.models.publish(name, "s", metrics=metrics)
+
+
+WEEK = [share(0.05), share(0.07)] * 4
+CASES = {
+    "first": ([], share(0.001), None),
+    "lost clicks": ([share(0.06)], share(0.005), "0.005, against 0.06 in"),
+    "no clicks": ([share(0.06)], share(0), "share of positives"),
+    "lost negatives": ([share(0.8)], share(0.99), "share of positives"),
+    "too few rows": ([share(0.06)], share(0.01, examples=100), None),
+    "first week": (WEEK[:2], share(0.02), None),
+    "later": (WEEK, share(0.02), "0.05 to 0.07 in the last 8"),
+    "more clicks": (WEEK, share(0.15), "0.15, against"),
+    "a little more": (WEEK, share(0.13), None),
+    "forced before": ([share(0.02), *WEEK], share(0.02), None),
+    "forced long ago": ([share(0.02), *WEEK * 2], share(0.02), "last 14"),
+    "mean near zero": ([mean(1)], mean(-5), None),
+    "other unit": ([mean(5)], mean(500, 1000), "mean label"),
+    "worse": ([], loss(0.52, 0.001), "from 0.5 to 0.52"),
+    "a little worse": ([], loss(0.505, 0.0001), None),
+    "noise": ([], loss(0.6, 0.05), None),
+    "no error": ([], loss(0.54), None),
+    "no error, far worse": ([], loss(0.6), "the limit is 0.55"),
+    "rmse": ([], {"start_rmse": 1, "held_out_rmse": 2}, "RMSE"),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_the_gate_refuses_only_clear_cases(publish, name, case):
+    earlier, metrics, reason = CASES[case]
+    versions = paramo.Versions(name, "s")
+    for day in earlier:
+        versions.promote(publish(day), force=True)
+    version = publish(metrics)
+    if reason:
+        with pytest.raises(FailedPrecondition, match=reason):
+            versions.promote(version)
+        assert not versions.get(version).aliases
+    assert versions.promote(version, force=bool(reason)).version == (
+        version.number
+    )
+
+
+def test_a_way_back_is_never_refused(local, publish, name):
+    for metrics in loss(0.9), {}, {}:
+        publish(metrics)
+    assert "--force" in cli_error(local, "model", "promote", name, 1)
+    cli(local, "model", "promote", name, 1, "--force")
+    cli(local, "model", "promote", name, 2)
+    assert cli(local, "model", "rollback", name)["version"] == 1
+    cli(local, "model", "promote", name, 3)
+    assert cli(local, "model", "promote", name, 1)["version"] == 1
