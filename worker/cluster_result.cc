@@ -26,6 +26,15 @@ absl::Status AddFigures(Cluster& cluster, const JobFile& job,
   return absl::OkStatus();
 }
 
+absl::Status WriteResultLine(const WorkerOptions& options,
+                             const JsonValue& result) {
+  std::ofstream file;
+  if (options.json_file != "-") file.open(options.json_file);
+  std::ostream& out = options.json_file == "-" ? std::cout : file;
+  out << result.Dump() << "\n";
+  return out.flush() ? absl::OkStatus() : ErrnoStatus(errno, options.json_file);
+}
+
 }  // namespace
 
 absl::Status WriteClusterResult(const WorkerOptions& options) {
@@ -45,11 +54,15 @@ absl::Status WriteClusterResult(const WorkerOptions& options) {
   if (job.classifier()) {
     PARAMO_RETURN_IF_ERROR(AddFigures(*cluster, job, result));
   }
-  std::ofstream file;
-  if (options.json_file != "-") file.open(options.json_file);
-  std::ostream& out = options.json_file == "-" ? std::cout : file;
-  out << result.Dump() << "\n";
-  return out.flush() ? absl::OkStatus() : ErrnoStatus(errno, options.json_file);
+  return WriteResultLine(options, result);
+}
+
+absl::Status WriteDayResult(const WorkerOptions& options, uint64_t version,
+                            const std::map<std::string, double>& metrics) {
+  JsonValue result = JsonValue::Object(
+      {{"event", "result"}, {"job", options.job.job}, {"version", version}});
+  for (const auto& [name, value] : metrics) result.Set(name, value);
+  return WriteResultLine(options, result);
 }
 
 }  // namespace paramo

@@ -9,6 +9,7 @@
 #include "common/text/run_label.h"
 #include "common/tls/credentials.h"
 #include "common/transport/server/advertise.h"
+#include "worker/data/cell_text.h"
 #include "worker/replicated/checkpoint.h"
 #include "worker/step/client_status.h"
 #include "worker/step/job_identity.h"
@@ -114,8 +115,12 @@ JobSpec JobSpecOf(const Workload& work) {
   return spec;
 }
 
-RunName RunNameOf(const JobFile& job) {
-  return {job.table_prefix, MakeRunLabel(job.data_file), /*begins_run=*/true};
+RunName RunNameOf(const JobFile& job, uint64_t run_id) {
+  return {.model = job.table_prefix,
+          .label = MakeRunLabel(job.data_file),
+          .begins_run = true,
+          .id = run_id,
+          .reports_end = job.release.is_set()};
 }
 
 void ReportFailedStart(const WorkerOptions& options,
@@ -133,7 +138,7 @@ void ReportFailedStart(const WorkerOptions& options,
   const auto cluster = Cluster::Connect(connect);
   if (!cluster.ok()) return;
   (void)Job::ReportEnd(**cluster, options.job.job, RunNameOf(options.job),
-                       ToString(error));
+                       ToString(WithoutCells(error)));
 }
 
 bool TryDeleteUntrainedJob(Cluster& cluster, const JobFile& job) {

@@ -29,7 +29,8 @@ bool HasLiveWorkers(Cluster& cluster, const JobFile& job);
 // examples and no batch.
 JobSpec JobSpecOf(const Workload& work);
 
-RunName RunNameOf(const JobFile& job);
+// `run_id` is 0 before the worker has a job.
+RunName RunNameOf(const JobFile& job, uint64_t run_id = 0);
 
 // Tells the history why this worker ends before it has tried to join its job.
 // It gives up silently if the coordinator does not respond.

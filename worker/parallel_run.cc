@@ -37,6 +37,7 @@ absl::Status RunParallel(const WorkerOptions& options,
         "strategies pipeline and tensor run on the CPU; omit --device");
   }
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTrainer(options, stop));
+  (void)Job::ReportStart(*cluster, options.job.job, RunNameOf(options.job));
   PARAMO_ASSIGN_OR_RETURN(const JobClaim claim,
                           JobClaim::Open(*cluster, options.job, stop));
   JobFile file = options.job;

@@ -15,6 +15,7 @@
 #include "common/base/status.h"
 #include "paramo/cluster.h"
 #include "paramo/job.h"
+#include "worker/data/cell_text.h"
 #include "worker/data/stop_request.h"
 #include "worker/job_start.h"
 #include "worker/replicated/replicated_trainer.h"
@@ -26,6 +27,7 @@
 #include "worker/step/step_work.h"
 #include "worker/step/stored/cluster_model.h"
 #include "worker/step/stored/released_job.h"
+#include "worker/step/stored/run_record.h"
 #include "worker/step/stored/stored_summary.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/staged_weights.h"
@@ -58,6 +60,28 @@ absl::StatusOr<Trainer::Ending> EndingOf(const absl::Status& error) {
   return Trainer::Ending::kLost;
 }
 
+absl::StatusOr<uint64_t> FetchRunId(Cluster& cluster, Job& job) {
+  const Result<JobReport> report = job.Describe();
+  PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
+  return RunIdOf(cluster, *report);
+}
+
+// Stores a failure with the model. That precedes the leave, after which a
+// script may publish.
+absl::StatusOr<Trainer::Ending> LeaveAfterTraining(
+    Cluster& cluster, Job& job, const JobFile& file,
+    absl::StatusOr<Trainer::Ending> ending) {
+  if (!ending.ok() && file.continues()) {
+    const absl::StatusOr<uint64_t> id = FetchRunId(cluster, job);
+    const absl::Status stored =
+        id.ok() ? StoreRunFailure(cluster, file, *id,
+                                  ToString(WithoutCells(ending.status())))
+                : id.status();
+    if (!stored.ok()) LogWarning("storing the failure: %s", ToString(stored));
+  }
+  return LeaveJob(job, std::move(ending));
+}
+
 absl::StatusOr<Trainer::Ending> JoinAndTrain(
     Cluster& cluster, const Workload& work, bool is_first,
     const std::function<absl::StatusOr<Trainer::Ending>(Job&)>& train) {
@@ -81,7 +105,9 @@ absl::StatusOr<Trainer::Ending> JoinAndTrain(
     return Trainer::Ending::kLost;
   }
   std::unique_ptr<Job> job = *std::move(joined);
-  (void)job->NameRun(RunNameOf(file));  // the names are valid
+  const absl::StatusOr<uint64_t> run_id = FetchRunId(cluster, *job);
+  (void)job->NameRun(RunNameOf(file, run_id.value_or(0)));  // a valid name
+  if (!run_id.ok()) return LeaveJob(*job, EndingOf(run_id.status()));
   if (const absl::Status held = ConfirmClaim(cluster, file); !held.ok()) {
     return LeaveJob(*job, EndingOf(held));
   }
@@ -100,7 +126,8 @@ absl::StatusOr<Trainer::Ending> TrainAsMember(
   // parked for a round that waits for this worker.
   if (checkpoint.has_value()) {
     ReplicatedTrainer trainer(options, *checkpoint);
-    return LeaveJob(job, trainer.Run(cluster, network));
+    return LeaveAfterTraining(cluster, job, options.work->job,
+                              trainer.Run(cluster, network));
   }
   std::optional<PushCompression> compression;
   if (options.residuals != nullptr) {
@@ -109,7 +136,7 @@ absl::StatusOr<Trainer::Ending> TrainAsMember(
                              job.spec().lease, *options.residuals);
   }
   Trainer trainer(options);
-  return LeaveJob(job, trainer.Run());
+  return LeaveAfterTraining(cluster, job, options.work->job, trainer.Run());
 }
 
 // Completes `work` together with the other members.
@@ -120,6 +147,11 @@ absl::Status Survey(Cluster& cluster, Job& job, Workload& work,
       const SurveyExchange exchange,
       OpenSurveyTable(cluster, job, work.job.BookkeepingDurability(), stop));
   return SurveyWorkload(work, exchange);
+}
+
+absl::Status BeginRun(Cluster& cluster, Job& job, const JobFile& file) {
+  PARAMO_ASSIGN_OR_RETURN(const uint64_t id, FetchRunId(cluster, job));
+  return StoreRunStart(cluster, file, id);
 }
 
 // Gives the servers the rows and the summary that the job starts from.
@@ -174,6 +206,9 @@ absl::StatusOr<Workload> ListForCluster(Cluster& cluster,
         model, ClusterModel::Adopt(cluster, options.load_file, stopped, file));
   }
   PARAMO_RETURN_IF_ERROR(AdoptReleasedSettings(cluster, stopped, file));
+  if (file.release.is_set()) {
+    PARAMO_RETURN_IF_ERROR(ApplyOptimizerSettings(cluster, file));
+  }
   const uint64_t start_fingerprint = model ? model->ComputeFingerprint() : 0;
   PARAMO_RETURN_IF_ERROR(CheckBeforeReading(cluster, file, start_fingerprint));
   auto work = ListWorkload(std::move(file), options.device);
@@ -181,7 +216,8 @@ absl::StatusOr<Workload> ListForCluster(Cluster& cluster,
   return work;
 }
 
-// Strategies ps, allreduce and hybrid.
+}  // namespace
+
 absl::Status RunDataParallel(const WorkerOptions& options,
                              const std::atomic<bool>& stop, bool& has_started) {
   // These outlive the cluster.
@@ -190,6 +226,7 @@ absl::Status RunDataParallel(const WorkerOptions& options,
   std::optional<EarlyStopping> early_stopping;
 
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTrainer(options, stop));
+  (void)Job::ReportStart(*cluster, options.job.job, RunNameOf(options.job));
   PARAMO_ASSIGN_OR_RETURN(const JobClaim claim,
                           JobClaim::Open(*cluster, options.job, stop));
   std::optional<ClusterModel> model;
@@ -275,7 +312,15 @@ absl::Status RunDataParallel(const WorkerOptions& options,
       defers_publish = false;
     }
     absl::Status loaded =
-        model ? StartModel(*model, work, job, stop, *step) : absl::OkStatus();
+        model ? BeginRun(*cluster, job, work.job) : absl::OkStatus();
+    if (absl::IsFailedPrecondition(loaded)) {  // no failure of the model's run
+      has_failed_to_start = true;
+      LeaveJob(job, Trainer::Ending::kLost).IgnoreError();
+      return absl::StatusOr<Trainer::Ending>(loaded);
+    }
+    if (loaded.ok() && model) {
+      loaded = StartModel(*model, work, job, stop, *step);
+    }
     if (loaded.ok() && model) loaded = SetStartLoss(*cluster, job, work, stop);
     if (!loaded.ok()) {
       const auto ending = EndingOf(loaded);
@@ -301,14 +346,13 @@ absl::Status RunDataParallel(const WorkerOptions& options,
   return status;
 }
 
-}  // namespace
-
 absl::Status RunWorker(const WorkerOptions& options,
-                       const std::atomic<bool>& stop, bool& has_started) {
+                       const std::atomic<bool>& stop, WorkerEnd& end) {
   if (options.record_schema) {
     PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectWorker(options));
     return RecordSchema(*cluster, options.job);
   }
+  if (options.job.release.is_set()) return RunDay(options, stop, end);
   switch (options.job.strategy) {
     case Strategy::kFederated:
       return RunFederated(options, stop);
@@ -316,9 +360,9 @@ absl::Status RunWorker(const WorkerOptions& options,
       return RunGossip(options, stop);
     case Strategy::kPipeline:
     case Strategy::kTensor:
-      return RunParallel(options, stop, has_started);
+      return RunParallel(options, stop, end.is_reported);
     default:
-      return RunDataParallel(options, stop, has_started);
+      return RunDataParallel(options, stop, end.is_reported);
   }
 }
 
@@ -407,7 +451,7 @@ absl::StatusOr<Trainer::Ending> LeaveJob(
     Job& job, absl::StatusOr<Trainer::Ending> ending) {
   std::string error;
   if (!ending.ok()) {
-    error = ToString(ending.status());
+    error = ToString(WithoutCells(ending.status()));
   } else if (*ending == Trainer::Ending::kStopped) {
     error = "was asked to stop";
     job.KeepProgress();

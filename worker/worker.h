@@ -2,7 +2,9 @@
 #pragma once
 
 #include <atomic>
+#include <cstdint>
 #include <functional>
+#include <map>
 #include <memory>
 #include <string>
 #include <vector>
@@ -47,18 +49,33 @@ struct WorkerOptions {
   }
 };
 
+// The exit status of a worker whose day has a version that was not promoted.
+inline constexpr int kExitNotPromoted = 4;
+
+// What the caller of RunWorker needs to know besides the status.
+struct WorkerEnd {
+  // The coordinator learns of a failure, as it does from the first join on.
+  bool is_reported = false;
+  bool is_refused = false;  // the status says why a day was not promoted
+};
+
 // Trains until the job is over, a person stops it, or `stop` becomes true; then
-// leaves the job. It sets `has_started` once it tries to join the job, from
-// when on the coordinator learns of a failure.
+// leaves the job. With `release`, it does the whole day.
 // Errors: INVALID_ARGUMENT     data that does not fit the job
 //         CANCELLED            `stop` became true before the job was done
 //         FAILED_PRECONDITION  the job is over, or has all its workers, or
 //                              another job has its model
 //         and what the data set and the cluster report.
 absl::Status RunWorker(const WorkerOptions& options,
-                       const std::atomic<bool>& stop, bool& has_started);
+                       const std::atomic<bool>& stop, WorkerEnd& end);
 
-// RunWorker for the strategies that have their own *_run.cc.
+// RunWorker for a job file with `release`.
+absl::Status RunDay(const WorkerOptions& options, const std::atomic<bool>& stop,
+                    WorkerEnd& end);
+
+// The training of RunWorker, by strategy. `has_started` is as `is_reported`.
+absl::Status RunDataParallel(const WorkerOptions& options,  // ps and the like
+                             const std::atomic<bool>& stop, bool& has_started);
 absl::Status RunFederated(const WorkerOptions& options,
                           const std::atomic<bool>& stop);
 absl::Status RunGossip(const WorkerOptions& options,
@@ -105,6 +122,9 @@ absl::Status RunReference(const WorkerOptions& options);
 
 // Follows a successful RunWorker on a cluster, and writes `options.json_file`.
 absl::Status WriteClusterResult(const WorkerOptions& options);
+// The same for a day, with the number and the metrics of the alias's version.
+absl::Status WriteDayResult(const WorkerOptions& options, uint64_t version,
+                            const std::map<std::string, double>& metrics);
 
 // Prints a line with the score of each example. `options.job` may be empty.
 // Errors: INVALID_ARGUMENT unless the model is logistic or deepfm; those of

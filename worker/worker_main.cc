@@ -137,6 +137,12 @@ absl::Status CheckStrategyFlags(const WorkerOptions& options,
         "deepfm model that is not federated");
   }
   if (options.reference) return absl::OkStatus();
+  if (job.release.is_set() && !predicts &&
+      !(options.load_file.empty() && options.weights_file.empty())) {
+    return absl::InvalidArgumentError(
+        "with `release`, a day starts from a version and ends with one; omit "
+        "--load-weights and --save-weights");
+  }
   if (!options.seeds.empty()) {
     return absl::InvalidArgumentError(
         "--seeds needs `strategy: gossip` in the job file");
@@ -301,7 +307,7 @@ int Main(int argc, char** argv) {
       (options.record_schema || !options.job.continues())) {
     status = ExpandColumnPatterns(options.job);
   }
-  bool has_started = false;
+  WorkerEnd end;
   if (status.ok() && !options.predict_file.empty()) {
     status = RunPrediction(options);
   } else if (status.ok()) {
@@ -309,19 +315,20 @@ int Main(int argc, char** argv) {
         parent_fd, options.reference ? absl::ZeroDuration() : absl::Seconds(5),
         [] { StopFlag() = true; });
     status = options.reference ? RunReference(options)
-                               : RunWorker(options, StopFlag(), has_started);
+                               : RunWorker(options, StopFlag(), end);
   }
-  if (has_job && !has_started && !status.ok() && !StopFlag()) {
+  if (has_job && !end.is_reported && !status.ok() && !StopFlag()) {
     ReportFailedStart(options, status);
   }
   status = staged.Finish(std::move(status));
   if (status.ok() && !options.json_file.empty() && !options.reference &&
-      options.job.strategy != Strategy::kGossip) {
+      options.job.strategy != Strategy::kGossip &&
+      !options.job.release.is_set()) {
     status = Annotate(WriteClusterResult(options), "--json");
   }
   if (status.ok()) return kExitOk;
   std::fprintf(stderr, "paramo-worker: %s\n", ToString(status).c_str());
-  return kExitFailure;
+  return end.is_refused ? kExitNotPromoted : kExitFailure;
 }
 
 }  // namespace

@@ -220,6 +220,7 @@ absl::Status ReplicatedTrainer::Finish(uint64_t epochs_done) {
     const WorkerProgress unevaluated = progress_;
     PARAMO_RETURN_IF_ERROR(Evaluate(epochs_done, /*is_final=*/true));
     absl::Status status = options_.step->Conclude();
+    const bool is_concluded = status.ok();
     if (status.ok()) {
       ReportFigures(*options_.step, kStartFigures, progress_.metric_epoch,
                     job_);
@@ -229,7 +230,7 @@ absl::Status ReplicatedTrainer::Finish(uint64_t epochs_done) {
       status = options_.step->Save(options_.weights_file);
     }
     // The final metric would tell the next worker that nothing is left to do.
-    if (absl::IsCancelled(status)) progress_ = unevaluated;
+    if (!is_concluded || absl::IsCancelled(status)) progress_ = unevaluated;
     PARAMO_RETURN_IF_ERROR(status);
   }
   PARAMO_RETURN_IF_ERROR(

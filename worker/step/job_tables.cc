@@ -205,6 +205,22 @@ absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
   return CheckNoTableLost(cluster, job, specs);
 }
 
+absl::Status ApplyOptimizerSettings(Cluster& cluster, const JobFile& job) {
+  for (size_t t = 0; const auto& stored : job.feature_model.StoredTables()) {
+    const TableSpec spec = TableSpecOf(job, stored, t++);
+    const Result<Table> table = cluster.OpenTable(spec.name);
+    if (table.status().code() == Code::kNotFound) continue;
+    PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+    if (table->info().spec.rule.name != spec.rule.name) continue;
+    const TableChanges changes = {.rule = spec.rule,
+                                  .clipping = spec.clipping,
+                                  .schedule = spec.schedule};
+    PARAMO_RETURN_IF_ERROR(
+        FromClient(cluster.AlterTable(spec.name, changes).status()));
+  }
+  return absl::OkStatus();
+}
+
 absl::Status CheckLoadsFinished(Cluster& cluster, const std::string& prefix) {
   const auto tables = cluster.ListTables();
   PARAMO_RETURN_IF_ERROR(FromClient(tables.status()));
@@ -221,7 +237,7 @@ absl::Status CheckLoadsFinished(Cluster& cluster, const std::string& prefix) {
 }
 
 void LogIfModelContinues(Cluster& cluster, const Workload& work) {
-  if (work.start_fingerprint != 0) return;
+  if (work.start_fingerprint != 0 || work.job.release.is_set()) return;
   // With derived blocks, only the biases have no rows before the first step.
   const std::vector<TableSpec> specs = ModelSpecs(work);
   const TableSpec& probe =

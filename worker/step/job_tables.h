@@ -20,6 +20,11 @@ bool HasProgress(const JobReport& job);
 //         ALREADY_EXISTS       a table has other settings
 absl::Status CheckJobTables(Cluster& cluster, const Workload& work);
 
+// Gives the existing tables of a classifier the job's rule parameters, clipping
+// and schedule. It leaves another rule to CheckJobTables.
+// Errors: those of the cluster
+absl::Status ApplyOptimizerSettings(Cluster& cluster, const JobFile& job);
+
 // Logs how to start over if the model's tables hold trained rows, unless
 // --load-weights replaces them. Call it before joining the job.
 void LogIfModelContinues(Cluster& cluster, const Workload& work);

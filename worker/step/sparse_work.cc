@@ -2,6 +2,7 @@
 #include <optional>
 #include <utility>
 
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/data/stop_request.h"
@@ -12,6 +13,7 @@
 #include "worker/step/step_work.h"
 #include "worker/step/stored/cluster_model.h"
 #include "worker/step/stored/job_claim.h"
+#include "worker/step/stored/start_bias.h"
 #include "worker/step/stored/stored_summary.h"
 #include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/schema_table.h"
@@ -52,6 +54,7 @@ class SparseWork final : public StepWork {
 
   // A request of an earlier membership may still use the buffers of `uses_`.
   absl::Status Start(Job& job, const std::atomic<bool>& stop) override {
+    PARAMO_RETURN_IF_ERROR(StoreStartBias(*cluster_, work_));
     if (uses_ == nullptr) {
       PARAMO_ASSIGN_OR_RETURN(uses_, StartUses(*cluster_, work_, job, stop));
     }
@@ -136,16 +139,17 @@ class SparseWork final : public StepWork {
   }
 
   absl::Status Conclude() override {
-    WarnIfWorseThanConstant(job_, job_.sync, evaluation_);
+    PARAMO_RETURN_IF_ERROR(
+        CheckBetterThanConstant(job_, job_.sync, evaluation_));
     CompareWithStart(job_, job_.sync, work_.start_loss, evaluation_);
     if (!job_.classifier()) return absl::OkStatus();
     PARAMO_ASSIGN_OR_RETURN(
         const std::string summary,
         ComputeTrainingSummary(work_, tables_.rows().fetch, evaluation_,
                                SummaryKeys::kInRows));
-    PARAMO_RETURN_IF_ERROR(
-        StoreFinalSummary(*cluster_, work_, uses_.get(), summary));
-    return StoreFinalFigures(*cluster_, work_, evaluation_);
+    FaultPoint("worker.run.evaluated");
+    return StoreFinalSummary(*cluster_, work_, uses_.get(), summary,
+                             evaluation_);
   }
 
   absl::Status Save(const std::string& file) override {

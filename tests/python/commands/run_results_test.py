@@ -1,12 +1,10 @@
 """How `paramo wait job`, the history and the job list report a run's end."""
 
 import contextlib
-import os
 from pathlib import Path
 
 import pytest
 from support.fault_points import FaultPoints
-from support.manual_blocks import blocks, read
 from support.processes import PIPED, finish, started
 from support.snapshots import cli, command, run
 from support.storage_cluster import StorageCluster
@@ -77,75 +75,23 @@ def listed(cluster, job):
     return next(x for x in cli(cluster, "job", "list") if x["job"] == job)
 
 
-def write_day(day, number, scale=1, last_line=""):
-    """A large `scale` makes the training diverge."""
-    ids = range(number * ROWS, (number + 1) * ROWS)
-    rows = "".join(f"{i % 10},{i % 10 * scale},i{i}\n" for i in ids)
-    Path(f"{day}.csv").write_text("spent,price,item\n" + rows + last_line)
-
-
-def start_day(day):
-    """Starts the manual's script."""
-    page = blocks(read("docs/train/daily.md"))
-    (script,) = (x.code for x in page if x.title == "day.sh")
-    path = f"{Path(binary('paramo')).parent}:{os.defpath}"
-    arguments = ["sh", "-c", script, "day.sh", day]
-    return started(arguments, env=os.environ | {"PATH": path})
-
-
-def run_day(day):
-    with start_day(day) as shell:
-        return shell.wait(TIMEOUT)
-
-
-@pytest.mark.leases_expire
-def test_five_days_promote_exactly_the_good_ones(local, faults):
-    write_day("mon", 0)
-    write_day("tue", 1, last_line="1\n")
-    write_day("wed", 2)
-    write_day("thu", 3, scale=1e15)
-    write_day("fri", 4)
-    statuses = [run_day("mon"), run_day("tue")]
-    with (
-        faults.hold("worker.push.before", allowed=5) as hold,
-        start_day("wed") as shell,
-    ):
-        hold.kill()
-        statuses.append(shell.wait(TIMEOUT))
-    statuses += run_day("thu"), run_day("fri")
-    assert statuses == [0, FAILED, 1, FAILED, 0]
-    versions = paramo.Versions("clicks", "versions")
-    assert [x.run for x in versions.list()] == ["mon.csv", "fri.csv"]
-    assert versions.get("production").number == 2
-    # Friday has continued Monday's model, and not the one that diverged.
-    first, last = (x.metrics for x in versions.list())
-    assert last["start_rmse"] == pytest.approx(first["held_out_rmse"], rel=0.1)
-    runs = {x["label"]: x for x in cli(local, "history", "clicks")}
-    assert runs["mon.csv"]["state"] == runs["fri.csv"]["state"] == "finished"
-    assert "tue.csv:1002" in runs["tue.csv"]["failed_because"]
-    assert "not finite" in runs["thu.csv"]["failed_because"]
-    cli(local, "model", "delete", "clicks", "--yes")
-
-
-def test_a_repeated_day_is_promoted_once_and_only_if_it_is_good(local):
-    write_day("sat", 0, scale=1e15)
-    write_day("sun", 1)
-    assert run_day("sat") == FAILED
-    assert run_day("sun") == 1  # no version could replace the diverged model
-    cli(local, "model", "delete", "clicks", "--yes")
-    Path("unfinished").rmdir()
-    assert run_day("sun") == 0
-    write_day("sat", 0, last_line="1\n")
-    assert run_day("sat") == FAILED
-    write_day("sat", 0)
-    assert run_day("sat") == 0
-    write_day("sat", 0, scale=1e15)
-    assert run_day("sat") == 0
-    assert run_day("missing") != 0
-    assert not Path("unfinished").exists()
-    versions = paramo.Versions("clicks", "versions")
-    assert [x.run for x in versions.list()] == ["sun.csv", "sat.csv"]
-    cli(local, "model", "delete", "clicks", "--yes")
+@pytest.mark.parametrize("earlier_runs", [0, 1])
+def test_a_stop_ends_the_wait_for_a_worker_that_died_reading(
+    local, name, faults, earlier_runs
+):
+    write_rows("a.csv")
+    write_csv_job(name)
+    for _ in range(earlier_runs):
+        train()
+    wait = command("wait", "job", name, "--earlier-run=skip")
+    with started(wait, **PIPED) as waiting:
+        assert "waiting" in waiting.stderr.readline()
+        with faults.hold("worker.phase.advanced") as hold, worker():
+            hold.kill()
+        assert "is not training" in run(local, "job", "stop", name).stderr
+        assert "was stopped" in finish(waiting, status=1)[1]
+    train()
+    assert result_of(local, name)[0] == 0
 
 
 @pytest.mark.parametrize("workers", [1, 2])

@@ -171,6 +171,21 @@ def test_workers_have_their_own_identity_and_grace_period(kind):
     assert pod["terminationGracePeriodSeconds"] == 900
 
 
+def test_a_day_always_starts_has_the_store_and_fails_if_it_is_refused():
+    [job] = rendered(
+        "worker.job.job=clicks,worker.job.release.store=/snapshots,"
+        "snapshots.claim=store", "Job").values()
+    pod = job["template"]["spec"]
+    [worker] = pod["containers"]
+    assert (job["parallelism"], worker["command"]) == (1, ["paramo-worker"])
+    mounts = {x["mountPath"]: x for x in worker["volumeMounts"]}
+    assert not mounts["/snapshots"].get("readOnly")
+    assert mounts["/snapshots"]["name"] in {x["name"] for x in pod["volumes"]}
+    assert any(
+        x["action"] == "FailJob" and 4 in x["onExitCodes"]["values"]
+        for x in job["podFailurePolicy"]["rules"])
+
+
 def test_the_example_cache_gets_a_volume():
     [job] = rendered(
         f"{BUILT_IN},worker.cache.size=9Gi,worker.cache.className=ssd",
@@ -313,7 +328,7 @@ def test_images_and_switches_are_rendered_usably(settings, image):
     ("coordinator.replicas=2", "need coordinator.etcd.endpoints"),
     ("snapshots.url=s3://a,snapshots.claim=b", "only one of"),
     ("tls.source=cert-manager", "needs tls.issuerRef.name"),
-    ("worker.job.epochs=1", "worker.job.workers is required"),
+    ("worker.job.epochs=1", "worker.job.job is required"),
     ("worker.command={train}", "needs worker.image"),
     (f"{OWN},{BUILT_IN}", "are for the built-in worker"),
     (f"{BUILT_IN},worker.run=a", "worker.run is for worker.command"),

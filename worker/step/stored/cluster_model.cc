@@ -1,19 +1,16 @@
 #include "worker/step/stored/cluster_model.h"
 
 #include <algorithm>
-#include <map>
 #include <memory>
 #include <utility>
 #include <vector>
 
 #include "absl/strings/str_cat.h"
-#include "client/model/manifest_writer.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "common/routing/write_mark.h"
-#include "common/text/run_label.h"
 #include "worker/data/split/training_summary.h"
 #include "worker/job/step_scale.h"
 #include "worker/step/client_status.h"
@@ -29,8 +26,6 @@
 
 namespace paramo {
 namespace {
-
-using model::RunPhase;
 
 constexpr char kLoadedRecord[] = "worker/loaded";
 constexpr char kReplaceableRecord[] = "worker/replaceable";
@@ -196,9 +191,7 @@ absl::Status ClusterModel::Publish(const Workload& work) const {
                           MakeWorkerManifest(*cluster_, job));
   PARAMO_ASSIGN_OR_RETURN(const Record stored,
                           FetchRecord(records_, "manifest"));
-  const std::string run =
-      model::FormatRun(RunPhase::kUnfinished, MakeRunLabel(job.data_file));
-  RecordChanges changes = {{"run", run}, {kReplaceableRecord, std::nullopt}};
+  RecordChanges changes = {{kReplaceableRecord, std::nullopt}};
   if (from_file_) changes[kReplaceableRecord] = "1";
   // A new version of the manifest would restart a copy.
   if (stored.value != manifest) changes["manifest"] = manifest;
@@ -242,24 +235,6 @@ absl::Status ClusterModel::LoadFile(const JobFile& job) {
   trained_->tables.clear();
   std::string().swap(trained_->training_summary);
   return absl::OkStatus();
-}
-
-absl::Status StoreFinalFigures(Cluster& cluster, const Workload& work,
-                               const Evaluation& held_out) {
-  std::map<std::string, double> metrics(held_out.figures.begin(),
-                                        held_out.figures.end());
-  metrics[work.metric_name] = held_out.metric;
-  metrics.insert(work.bad_rows.begin(), work.bad_rows.end());
-  const Records records = RecordsOf(cluster, work.job);
-  PARAMO_ASSIGN_OR_RETURN(const Record run, FetchRecord(records, "run"));
-  ModelInfo stored;
-  model::ParseRun(run.value, stored);
-  // The next job may have started while this worker was paused.
-  if (stored.phase != "finished") return absl::OkStatus();
-  const std::string text = model::FormatRun(
-      RunPhase::kFinished, MakeRunLabel(work.job.data_file), metrics);
-  const RecordChanges changes = {{"run", text}};
-  return FromClient(records.Commit(changes, {{"run", run.version}}).status());
 }
 
 absl::Status MarkModelSaved(Cluster& cluster, const JobFile& job) {

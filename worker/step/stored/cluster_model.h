@@ -57,11 +57,6 @@ class ClusterModel {
   std::optional<ModelState> trained_;  // has tables only until LoadFile
 };
 
-// Follows StoreFinalSummary. A version that is published before the next job
-// starts gets the figures as its metrics.
-absl::Status StoreFinalFigures(Cluster& cluster, const Workload& work,
-                               const Evaluation& held_out);
-
 // Notes that a file holds the model, so that --load-weights may replace it.
 absl::Status MarkModelSaved(Cluster& cluster, const JobFile& job);
 

@@ -7,13 +7,12 @@
 
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
-#include "client/model/manifest_writer.h"
 #include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
-#include "common/text/run_label.h"
 #include "worker/step/client_status.h"
+#include "worker/step/stored/run_record.h"
 #include "worker/step/stored/survey_table.h"
 #include "worker/step/stored/use_tags.h"
 #include "worker/step/uses/count_uses.h"
@@ -189,12 +188,14 @@ absl::StatusOr<std::unique_ptr<StepUses>> StartUses(
 }
 
 absl::Status StoreFinalSummary(Cluster& cluster, const Workload& work,
-                               StepUses* uses, const std::string& summary) {
+                               StepUses* uses, const std::string& summary,
+                               const Evaluation& held_out) {
   const JobFile& job = work.job;
   const Records records = RecordsOf(cluster, job);
-  const std::string run =
-      model::FormatRun(model::RunPhase::kFinished, MakeRunLabel(job.data_file));
-  RecordChanges changes = {{kFinalSummaryRecord, summary}, {"run", run}};
+  PARAMO_ASSIGN_OR_RETURN(const FinishedRun run,
+                          DescribeFinishedRun(cluster, work, held_out));
+  RecordChanges changes = {{kFinalSummaryRecord, summary}};
+  run.AddTo(changes);
   if (job.l2 == 0 || work.files.mode == RunFiles::Mode::kRepeat) {
     return FromClient(records.Commit(changes).status());
   }

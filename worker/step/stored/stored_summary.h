@@ -50,9 +50,11 @@ absl::StatusOr<std::unique_ptr<StepUses>> StartUses(
     const std::atomic<bool>& stop);
 
 // Stores the summary after the job, which takes effect when the next job
-// starts. `uses` is the result of StartUses.
+// starts, and finishes the run in the same commit. `uses` is the result of
+// StartUses.
 absl::Status StoreFinalSummary(Cluster& cluster, const Workload& work,
-                               StepUses* uses, const std::string& summary);
+                               StepUses* uses, const std::string& summary,
+                               const Evaluation& held_out);
 
 // Returns the summary for a file, with the keys of `weights`.
 absl::StatusOr<std::string> FetchFinalSummary(Cluster& cluster,

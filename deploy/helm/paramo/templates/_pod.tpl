@@ -65,7 +65,7 @@ volumes:
       secretName: {{ include "paramo.name" $ }}-tls-{{ get $roles $component | default "node" }}
       defaultMode: 0440
   {{- end }}
-  {{- if and $.Values.snapshots.claim (or (ne $component "worker") $values.command) }}
+  {{- if and $.Values.snapshots.claim (or (ne $component "worker") $values.command ($values.job).release) }}
   - name: snapshots
     persistentVolumeClaim: {claimName: {{ quote $.Values.snapshots.claim }}}
   {{- end }}
@@ -130,7 +130,7 @@ volumeMounts:
   {{- if $.Values.tls.enabled }}
   - {name: tls, mountPath: /etc/paramo/tls, readOnly: true}
   {{- end }}
-  {{- if and $.Values.snapshots.claim (or (ne $component "worker") $values.command) }}
+  {{- if and $.Values.snapshots.claim (or (ne $component "worker") $values.command ($values.job).release) }}
   - {name: snapshots, mountPath: /snapshots{{ if $serves }}, readOnly: true{{ end }}}
   {{- end }}
   {{- with $values.volumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}

@@ -38,6 +38,10 @@ volume mounts. */}}
   {{- $_ := set $flags "device" (print "cuda:" (until (int .) | join ",")) }}
 {{- end -}}
 {{ include "paramo.workerCommand" . }}
+  {{- /* With `release`, a worker knows by itself what is left of its day. */}}
+  {{- if $worker.job.release }}
+  - paramo-worker
+  {{- else }}
   # A pod that starts after the end must not train the model again.
   - sh
   - -c
@@ -52,6 +56,7 @@ volume mounts. */}}
       exec paramo-worker "$@"
     fi
   - {{ required "worker.job.job is required" $worker.job.job | quote }}
+  {{- end }}
 {{ include "paramo.args" (list $flags $worker.flags) }}
 {{ include "paramo.container" (list . "worker") }}
   - {name: job, mountPath: /etc/paramo/job, readOnly: true}

@@ -6,7 +6,7 @@
 {{- $kind := $worker.kind | default "Job" }}
 {{- $api := eq $kind "Job" | ternary "batch/v1" "apps/v1" }}
 {{- $count := dig "replicas" 1 $worker }}
-{{- if $worker.job }}{{ $count = required "worker.job.workers is required" $worker.job.workers }}{{ end }}
+{{- if $worker.job }}{{ $count = $worker.job.workers | default 1 }}{{ end }}
 {{- /* NCCL and PyTorch's DataLoader need more than the default 64 MiB. */}}
 {{- $shm := or $worker.gpus $worker.command }}
 {{- range $worker.volumeMounts }}{{ if eq .mountPath "/dev/shm" }}{{ $shm = false }}{{ end }}{{ end }}
@@ -43,6 +43,10 @@ spec:
       {{- end }}
       - action: FailJob  # Invalid flags or an invalid job file.
         onExitCodes: {operator: In, values: [2, 78]}
+      {{- if $worker.job }}
+      - action: FailJob  # The day's version was not promoted.
+        onExitCodes: {operator: In, values: [4]}
+      {{- end }}
   {{- end }}
   template:
     metadata: {{- include "paramo.podMetadata" $this | nindent 6 }}

@@ -1,0 +1,235 @@
+// A job file with `release`: takes the steps of worker/release/day_plan.h until
+// the day's version is promoted or refused. Every worker runs all of this.
+#include <algorithm>
+#include <memory>
+#include <optional>
+#include <string>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "common/versions/gate.h"
+#include "paramo/versions.h"
+#include "worker/data/cell_text.h"
+#include "worker/job_start.h"
+#include "worker/release/day_lock.h"
+#include "worker/release/day_plan.h"
+#include "worker/release/day_start.h"
+#include "worker/step/client_status.h"
+#include "worker/worker.h"
+
+namespace paramo {
+namespace {
+
+// A day is trained again if its job ends without a result, or its alias moves.
+constexpr int kDayTrainingsMax = 3;
+// Each training needs a beginning and a publish at most.
+constexpr int kLockedStepsMax = 2 * kDayTrainingsMax;
+
+bool WasPromoted(const versions::VersionList& list, const std::string& alias,
+                 uint64_t number) {
+  return std::ranges::any_of(list.history, [&](const auto& move) {
+    return move.alias == alias && move.to == number;
+  });
+}
+
+// Borrows its arguments. Threads: one.
+class DayRun {
+ public:
+  DayRun(Cluster& cluster, const versions::Registry& registry,
+         const WorkerOptions& options, DayInput input,
+         const std::atomic<bool>& stop, WorkerEnd& end)
+      : cluster_(cluster),
+        registry_(registry),
+        options_(options),
+        job_(options.job),
+        input_(input),
+        stop_(stop),
+        end_(end) {}
+
+  absl::Status Run() {
+    while (true) {
+      PARAMO_ASSIGN_OR_RETURN(const DayFacts facts,
+                              FetchDayFacts(cluster_, registry_, job_, input_));
+      const DayStep step = ChooseDayStep(facts);
+      if (step == DayStep::kNone) return Finish(facts);
+      if (step == DayStep::kBegin || step == DayStep::kTrain) {
+        PARAMO_RETURN_IF_ERROR(CheckMayTrainAgain(facts));
+      }
+      PARAMO_RETURN_IF_ERROR(Take(step, facts));
+    }
+  }
+
+ private:
+  struct Training {
+    absl::Status status;
+    bool joined_begun_run = false;
+  };
+
+  absl::Status Take(DayStep step, const DayFacts& facts) {
+    if (step == DayStep::kBegin || step == DayStep::kPublish) {
+      // The facts must be fetched again, because a peer may have done the step.
+      if (lock_ == nullptr) {
+        PARAMO_ASSIGN_OR_RETURN(lock_, DayLock::Take(cluster_, job_, stop_));
+        return absl::OkStatus();
+      }
+      if (++locked_steps_ > kLockedStepsMax) {
+        return absl::AbortedError(absl::StrCat(
+            "model ", job_.table_prefix,
+            " keeps changing or stays damaged; run one day at a time, and see "
+            "`paramo cluster losses`"));
+      }
+      const absl::Status status =
+          step == DayStep::kBegin ? Begin(facts) : Publish(facts);
+      lock_ = nullptr;
+      return status;
+    }
+    lock_ = nullptr;
+    if (step == DayStep::kPromote) return Promote(facts);
+    Train(facts);
+    return stop_ ? last_training_->status : absl::OkStatus();
+  }
+
+  // Returns why this worker's last training has left the day unfinished, unless
+  // a change of the job or the model under this worker can explain that.
+  absl::Status CheckMayTrainAgain(const DayFacts& facts) {
+    if (!last_training_) return absl::OkStatus();
+    const Training last = *std::exchange(last_training_, std::nullopt);
+    absl::Status status = last.status;
+    if (facts.has_begun_training() && !facts.run.error.empty()) {
+      status.Update(
+          absl::AbortedError("the run has failed: " + facts.run.error));
+      return status;
+    }
+    if (status.ok() && facts.job && facts.job->phase == JobPhase::kStopped) {
+      return absl::CancelledError(absl::StrCat(
+          "job ", job_.job, " was stopped, so the day is unfinished"));
+    }
+    const bool may_be_race =
+        (absl::IsFailedPrecondition(status) || absl::IsAlreadyExists(status)) &&
+        (last.joined_begun_run || ChooseDayStep(facts) == DayStep::kBegin);
+    if (!status.ok() && !may_be_race) return status;
+    status.Update(absl::AbortedError("the run has left no result to promote"));
+    if (trainings_ == kDayTrainingsMax) return status;
+    LogWarning("starting the day again: %s", ToString(status));
+    return absl::OkStatus();
+  }
+
+  absl::Status Begin(const DayFacts& facts) {
+    PARAMO_RETURN_IF_ERROR(registry_.CheckCanAdd());
+    return BeginDay(cluster_, job_, facts, WhileLocked(), stop_);
+  }
+
+  void Train(const DayFacts& facts) {
+    WorkerOptions options = options_;
+    options.job.run = {.day = facts.day, .data = facts.data};
+    end_.is_reported = false;
+    last_training_ = Training{RunDataParallel(options, stop_, end_.is_reported),
+                              facts.has_begun_training()};
+    ++trainings_;
+    FaultPoint("worker.day.trained");
+  }
+
+  absl::Status Publish(const DayFacts& facts) {
+    absl::Status status = AwaitIdleJob(cluster_, job_.job, stop_);
+    if (!status.ok()) return status;
+    const Result<VersionInfo> version =
+        PublishModel(cluster_, job_.table_prefix,
+                     {.store = job_.release.store,
+                      .progress = WhileLocked(),
+                      .make_default = true});
+    if (!version.ok()) {
+      return ReportEnd(facts.run.id, FromClient(version.status()));
+    }
+    for (const std::string& warning : version->warnings) {
+      LogWarning("%s", warning);
+    }
+    LogInfo("published version %d of model %s", version->number,
+            job_.table_prefix);
+    return absl::OkStatus();
+  }
+
+  absl::Status Promote(const DayFacts& facts) {
+    const versions::Version& version = *facts.result;
+    const std::string& alias = job_.release.alias;
+    // The scheduler's repeat of a day must not undo an operator's rollback.
+    const absl::Status passed =
+        WasPromoted(facts.list, alias, version.number)
+            ? absl::FailedPreconditionError(absl::StrCat(
+                  "version ", version.number, " has this day, and ", alias,
+                  " was moved back from it; correct the data or the job file, "
+                  "or use `paramo model promote`"))
+            : versions::CheckGate(facts.list, alias, version);
+    if (!passed.ok()) {
+      end_.is_refused = true;
+      return ReportEnd(version.run_id, passed);
+    }
+    const Result<AliasChange> change =
+        ModelVersions(job_.table_prefix, job_.release.store)
+            .Promote(absl::StrCat(version.number), {.alias = alias});
+    if (!change.ok()) {
+      return ReportEnd(version.run_id, FromClient(change.status()));
+    }
+    for (const std::string& warning : change->warnings) {
+      LogWarning("%s", warning);
+    }
+    return absl::OkStatus();
+  }
+
+  absl::Status Finish(const DayFacts& facts) {
+    lock_ = nullptr;
+    const versions::Version& version = *facts.start;
+    LogInfo("the day is done: %s of model %s is version %d, which has its data",
+            job_.release.alias, job_.table_prefix, version.number);
+    const bool is_own = IsLastTrainedData(facts.trained_days, facts.data);
+    ReportEnd(is_own ? version.run_id : 0, absl::OkStatus()).IgnoreError();
+    if (options_.json_file.empty()) return absl::OkStatus();
+    return Annotate(WriteDayResult(options_, version.number, version.metrics),
+                    "--json");
+  }
+
+  // Tells the history, and returns `status`.
+  absl::Status ReportEnd(uint64_t run_id, absl::Status status) {
+    if (absl::IsCancelled(status)) return status;
+    end_.is_reported = true;
+    (void)Job::ReportEnd(cluster_, job_.job, RunNameOf(job_, run_id),
+                         status.ok() ? "" : ToString(WithoutCells(status)));
+    return status;
+  }
+
+  ProgressCallback WhileLocked() const {
+    return [this](const SnapshotProgress&) {
+      return !stop_ && lock_->is_held();
+    };
+  }
+
+  Cluster& cluster_;
+  const versions::Registry& registry_;
+  const WorkerOptions& options_;
+  const JobFile& job_;
+  const DayInput input_;
+  const std::atomic<bool>& stop_;
+  WorkerEnd& end_;
+  std::unique_ptr<DayLock> lock_;
+  std::optional<Training> last_training_;  // until CheckMayTrainAgain
+  int trainings_ = 0;
+  int locked_steps_ = 0;
+};
+
+}  // namespace
+
+absl::Status RunDay(const WorkerOptions& options, const std::atomic<bool>& stop,
+                    WorkerEnd& end) {
+  const JobFile& job = options.job;
+  PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTrainer(options, stop));
+  (void)Job::ReportStart(*cluster, job.job, RunNameOf(job));
+  PARAMO_ASSIGN_OR_RETURN(const DayInput input, IdentifyDay(job));
+  const auto registry =
+      versions::Registry::Open(job.release.store, job.table_prefix);
+  PARAMO_RETURN_IF_ERROR(Annotate(registry.status(), "release.store"));
+  return DayRun(*cluster, *registry, options, input, stop, end).Run();
+}
+
+}  // namespace paramo

@@ -1,0 +1,60 @@
+// Finds the next step of a day from the store and the cluster alone. A worker
+// keeps nothing else, so any worker can take over after a kill at any point.
+// docs/internals/worker.md#a-day has the steps as a table.
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+
+#include "absl/status/statusor.h"
+#include "client/model/manifest.h"
+#include "common/versions/registry.h"
+#include "paramo/cluster.h"
+#include "paramo/job.h"
+#include "worker/job/job_file.h"
+#include "worker/step/stored/run_record.h"
+
+namespace paramo {
+
+// What a worker brings to its day.
+struct DayInput {
+  uint64_t data = 0;      // a hash of the training files
+  uint64_t settings = 0;  // a hash of the job file and the test files
+};
+
+// Errors: those of FindDataFiles and IdentifyDayData
+absl::StatusOr<DayInput> IdentifyDay(const JobFile& job);
+
+struct DayFacts {
+  // Of the store.
+  versions::VersionList list;
+  std::optional<versions::Version> start;  // the alias's version
+  std::string trained_days;                // the record of `start`
+  uint64_t data = 0;
+  uint64_t day = 0;  // as in RunIdentity
+  std::optional<versions::Version> result;  // the version of this day
+
+  // Of the cluster.
+  OpenDay open;
+  model::RunRecord run;
+  bool is_published = false;  // the model has a default store
+  bool is_damaged = false;    // it lacks a table, or has a data loss
+  std::optional<JobReport> job;
+  bool is_job_of_run = false;
+
+  bool has_begun_training() const { return run.day == day; }
+};
+
+// Changes nothing.
+// Errors: FAILED_PRECONDITION if another program has trained the model or the
+//         alias's version; those of the store and the cluster
+absl::StatusOr<DayFacts> FetchDayFacts(Cluster& cluster,
+                                       const versions::Registry& registry,
+                                       const JobFile& job, DayInput input);
+
+enum class DayStep { kBegin, kTrain, kPublish, kPromote, kNone };
+
+DayStep ChooseDayStep(const DayFacts& facts);
+
+}  // namespace paramo
