@@ -41,6 +41,12 @@ bool MayRejectCredentials(const S3Response& response) {
          response.http_code == 403;
 }
 
+// `status` is from S3ResponseStatus.
+bool IsThrottled(const absl::Status& status) {
+  return absl::StartsWith(status.message(), "HTTP 503") ||
+         absl::StartsWith(status.message(), "HTTP 429");
+}
+
 absl::Status PauseBeforeRetry(const S3Request& request, absl::Duration time) {
   constexpr absl::Duration kSlice = absl::Milliseconds(100);
   for (; time > absl::ZeroDuration(); time -= kSlice) {
@@ -151,11 +157,14 @@ S3Client::S3Client(S3Settings settings, std::string bucket)
 absl::StatusOr<S3Response> S3Client::Send(const S3Request& request) {
   BitGen jitter(MakeRandomId());
   absl::Duration backoff = kBackoffFirst;
-  for (int attempt = 1;; ++attempt) {
+  absl::Duration patience = settings_.throttle_patience;
+  for (int attempt = 1, counted = 0;; ++attempt) {
     absl::StatusOr<S3Response> response = SendOnce(request);
     if (response.ok()) return response;
+    const bool is_patient =
+        patience > absl::ZeroDuration() && IsThrottled(response.status());
     if (!absl::IsUnavailable(response.status()) ||
-        attempt >= settings_.attempts_max) {
+        (!is_patient && ++counted >= settings_.attempts_max)) {
       return Annotate(
           response.status(),
           absl::StrCat(
@@ -163,8 +172,15 @@ absl::StatusOr<S3Response> S3Client::Send(const S3Request& request) {
               attempt > 1 ? absl::StrCat(" after ", attempt, " attempts")
                           : ""));
     }
-    PARAMO_RETURN_IF_ERROR(
-        PauseBeforeRetry(request, backoff * (0.5 + jitter.Uniform() / 2)));
+    if (is_patient && backoff == kBackoffMax &&
+        !was_throttled_.exchange(true)) {
+      LogWarning("s3://%s answers %s; waiting for up to %s", bucket_,
+                 response.status().message(),
+                 absl::FormatDuration(settings_.throttle_patience));
+    }
+    const absl::Duration pause = backoff * (0.5 + jitter.Uniform() / 2);
+    PARAMO_RETURN_IF_ERROR(PauseBeforeRetry(request, pause));
+    patience -= pause;
     backoff = std::min(2 * backoff, kBackoffMax);
   }
 }

@@ -38,7 +38,8 @@ class S3Client {
  public:
   S3Client(S3Settings settings, std::string bucket);
 
-  // Retries network errors and server errors with exponential backoff.
+  // Retries network errors and server errors with exponential backoff, and
+  // throttled requests also as S3Settings::throttle_patience says.
   absl::StatusOr<S3Response> Send(const S3Request& request);
   // Makes one attempt, and a second if S3 rejects temporary credentials and
   // their source has others, or if S3 rejects this host's date.
@@ -56,6 +57,7 @@ class S3Client {
   const std::string bucket_;
   HttpClient http_;
   CredentialCache credentials_;
+  std::atomic<bool> was_throttled_{false};  // orders no other data
   std::atomic<int64_t> skew_seconds_{0};  // relaxed: a number on its own
 };
 

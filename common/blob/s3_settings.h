@@ -7,6 +7,7 @@
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
+#include "absl/time/time.h"
 #include "common/blob/aws_credentials.h"
 
 namespace paramo {
@@ -17,6 +18,9 @@ struct S3Settings {
   AwsCredentialSource credentials;
   std::string ca_bundle;  // empty means the system's certificates
   int attempts_max = 7;   // per request; 6 to 13 s of backoff in total
+  // A request that S3 throttles is repeated for this long before its attempts
+  // begin to count.
+  absl::Duration throttle_patience = absl::ZeroDuration();
 };
 
 // Returns "" for a variable that is not set.

@@ -24,6 +24,9 @@ absl::StatusOr<S3Location> S3Buckets::Locate(const std::string& url) {
   S3Location& known = buckets_[bucket];
   if (known.client == nullptr) {
     PARAMO_ASSIGN_OR_RETURN(auto settings, LoadS3Settings(ProcessVariable));
+    // All workers start at once. Each has a fixed number of requests under way,
+    // so their backoff lowers the job's rate to what S3 allows.
+    settings.throttle_patience = absl::Minutes(10);
     known.client = std::make_shared<S3Client>(std::move(settings), bucket);
     known.reader = std::make_shared<S3Reader>(known.client);
   }

@@ -15,18 +15,16 @@
 #include "worker/data/stop_request.h"
 
 namespace paramo {
-namespace {
 
-absl::StatusOr<std::string> FetchRange(S3Client& client,
-                                       const ObjectRange& range,
-                                       std::function<bool()> is_cancelled) {
+absl::StatusOr<std::string> S3Reader::Fetch(
+    const ObjectRange& range, std::function<bool()> is_cancelled) {
   const auto& [path, file_bytes, begin, end] = range;
   const std::string bytes = absl::StrCat(begin, "-", end - 1);
   auto response =
-      client.Send({.method = "GET",
-                   .object = path.substr(path.find('/', sizeof("s3://")) + 1),
-                   .headers = {{"range", "bytes=" + bytes}},
-                   .is_cancelled = std::move(is_cancelled)});
+      client_->Send({.method = "GET",
+                     .object = path.substr(path.find('/', sizeof("s3://")) + 1),
+                     .headers = {{"range", "bytes=" + bytes}},
+                     .is_cancelled = std::move(is_cancelled)});
   if (absl::IsOutOfRange(response.status())) {
     PARAMO_RETURN_IF_ERROR(CheckFileSize(path, file_bytes, begin));
   }
@@ -36,6 +34,7 @@ absl::StatusOr<std::string> FetchRange(S3Client& client,
       absl::SimpleAtoi(served.substr(served.find('/') + 1), &total)) {
     PARAMO_RETURN_IF_ERROR(CheckFileSize(path, file_bytes, total));
   }
+  PARAMO_RETURN_IF_ERROR(CheckUnchanged(path, response->headers["etag"]));
   if (response->body.size() != end - begin) {
     return absl::FailedPreconditionError(
         absl::StrCat(path, ": S3 sent ", response->body.size(),
@@ -44,16 +43,27 @@ absl::StatusOr<std::string> FetchRange(S3Client& client,
   return std::move(response->body);
 }
 
-}  // namespace
+// An object of the same size may have replaced the one that was read so far.
+absl::Status S3Reader::CheckUnchanged(const std::string& path,
+                                      const std::string& etag) {
+  MutexLock lock(etags_mu_);
+  if (etag.empty() || etags_.try_emplace(path, etag).first->second == etag) {
+    return absl::OkStatus();
+  }
+  return absl::FailedPreconditionError(
+      path +
+      ": the file has changed; it was replaced by one of the same size. Keep "
+      "data files unchanged while a job reads them");
+}
 
 // Runs on a thread of its own, for which the destructor waits.
 class S3Reader::Request {
  public:
-  Request(S3Client& client, ObjectRange range)
+  Request(S3Reader& reader, ObjectRange range)
       : range_(std::move(range)),
-        body_(std::async(std::launch::async, [this, &client] {
-          return FetchRange(client, range_,
-                            [this] { return is_abandoned_ || StopFlag(); });
+        body_(std::async(std::launch::async, [this, &reader] {
+          return reader.Fetch(range_,
+                              [this] { return is_abandoned_ || StopFlag(); });
         })) {}
   ~Request() { Abandon(); }
 
@@ -72,6 +82,10 @@ S3Reader::S3Reader(std::shared_ptr<S3Client> client)
     : client_(std::move(client)) {}
 
 S3Reader::~S3Reader() { Expect({}); }
+
+std::shared_ptr<S3Reader> S3Reader::Fork() const {
+  return std::make_shared<S3Reader>(client_);
+}
 
 void S3Reader::Expect(std::deque<ObjectRange> ranges) {
   Window earlier;  // destroyed without the lock
@@ -94,7 +108,7 @@ absl::Status S3Reader::Read(ObjectRange range, absl::Span<char> out) {
     if (request == nullptr || absl::IsCancelled(request->body().status())) {
       PARAMO_ASSIGN_OR_RETURN(
           const std::string body,
-          FetchRange(*client_, range, [] { return StopFlag().load(); }));
+          Fetch(range, [] { return StopFlag().load(); }));
       body.copy(out.data(), out.size());
       break;
     }
@@ -136,7 +150,7 @@ void S3Reader::FillWindow() {
     later_.front().begin = next.end;
     if (next.end == later_.front().end) later_.pop_front();
     if (next.begin == next.end) continue;
-    window_.push_back(std::make_shared<Request>(*client_, std::move(next)));
+    window_.push_back(std::make_shared<Request>(*this, std::move(next)));
   }
 }
 

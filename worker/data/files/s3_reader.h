@@ -3,6 +3,8 @@
 
 #include <cstdint>
 #include <deque>
+#include <functional>
+#include <map>
 #include <memory>
 #include <string>
 
@@ -34,6 +36,9 @@ class S3Reader {
   explicit S3Reader(std::shared_ptr<S3Client> client);
   ~S3Reader();
 
+  // Returns a reader with the same connections, and expectations of its own.
+  std::shared_ptr<S3Reader> Fork() const;
+
   // Replaces what is expected, and abandons the earlier requests. A range is
   // kept until a later one is read.
   void Expect(std::deque<ObjectRange> ranges);
@@ -41,8 +46,8 @@ class S3Reader {
 
   // Copies `range` to `out`, which has its size. What was not expected takes
   // one request.
-  // Errors: FAILED_PRECONDITION if the object's size has changed; CANCELLED if
-  //         the worker is asked to stop; those of BlobStore.
+  // Errors: FAILED_PRECONDITION if the object has changed; CANCELLED if the
+  //         worker is asked to stop; those of BlobStore.
   absl::Status Read(ObjectRange range, absl::Span<char> out);
 
  private:
@@ -50,11 +55,19 @@ class S3Reader {
   // A reading thread shares a request with the window.
   using Window = std::deque<std::shared_ptr<Request>>;
 
+  absl::StatusOr<std::string> Fetch(const ObjectRange& range,
+                                    std::function<bool()> is_cancelled);
+  absl::Status CheckUnchanged(const std::string& path, const std::string& etag);
+
   // Returns null unless the window has the start of `range`.
   std::shared_ptr<Request> AdvanceTo(const ObjectRange& range);
   void FillWindow() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const std::shared_ptr<S3Client> client_;
+
+  // The threads of the requests take this lock, and never mu_.
+  Mutex etags_mu_;
+  std::map<std::string, std::string> etags_ ABSL_GUARDED_BY(etags_mu_);
 
   mutable Mutex mu_;
   Window window_ ABSL_GUARDED_BY(mu_);
