@@ -63,6 +63,9 @@ absl::StatusOr<ModelSchema> ChooseSchema(JobFile job,
   if (!stored.has_value()) return RebuildSchema(job);
   if (job.text.empty()) return *std::move(stored);
   PARAMO_RETURN_IF_ERROR(ExpandColumnPatterns(FieldNames(stored->format), job));
+  if (!job.example_format.stated.scaling) {
+    job.example_format.scaling = stored->format.scaling;
+  }
   const absl::Status same = CheckSameModel(*stored, SchemaOf(job));
   if (!same.ok()) {
     return absl::FailedPreconditionError(
@@ -176,6 +179,8 @@ absl::Status RunPrediction(const WorkerOptions& options) {
         "--predict supports the models logistic and deepfm, not " +
         options.job.model_kind);
   }
+  PARAMO_RETURN_IF_ERROR(
+      Annotate(CheckNoLakeTable(options.predict_file), "--predict"));
   if (options.store.empty() && options.load_file.empty()) {
     return PredictFromCluster(options);
   }

@@ -41,49 +41,60 @@ absl::Status PreflightVersion(const WorkerOptions& options) {
 }
 
 // Reading an example compares the file's columns with the job's.
-absl::Status ReadFirstExample(const std::string& pattern,
+absl::Status ReadFirstExample(const std::vector<DataFile>& files,
                               const ExampleFormat& format) {
-  PARAMO_ASSIGN_OR_RETURN(const auto blocks,
-                          ListDataBlocks(pattern, format, UINT64_MAX));
   const auto first = std::ranges::find_if(
-      blocks, [](const DataBlock& block) { return block.file_bytes > 0; });
-  if (first == blocks.end()) return absl::OkStatus();
+      files, [](const DataFile& file) { return file.bytes > 0; });
+  if (first == files.end()) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const auto blocks,
+                          DivideIntoBlocks({*first}, format, UINT64_MAX));
   bool found = false;
   const auto stop = [&found](const auto&, const Position&) {
     found = true;
     return absl::CancelledError("one row is enough");
   };
-  const auto read = ReadBlock(*first, format, OneByOne(stop, stop));
+  const auto read = ReadBlock(blocks.front(), format, OneByOne(stop, stop));
   return found ? absl::OkStatus() : read.status();
 }
 
+absl::StatusOr<std::vector<DataFile>> PreflightFiles(
+    const char* setting, const std::string& patterns) {
+  PARAMO_RETURN_IF_ERROR(Annotate(CheckNoLakeTable(patterns), setting));
+  auto files = FindDataFiles(patterns);
+  PARAMO_RETURN_IF_ERROR(Annotate(files.status(), setting));
+  return files;
+}
+
 absl::Status PreflightExamples(JobFile job) {
-  const auto files = FindDataFiles(job.data_file);
-  PARAMO_RETURN_IF_ERROR(Annotate(files.status(), "data.file"));
+  PARAMO_RETURN_IF_ERROR(PreflightFiles("data.file", job.data_file).status());
+  std::vector<DataFile> tests;
   if (!job.test_file.empty()) {
-    PARAMO_RETURN_IF_ERROR(
-        Annotate(FindDataFiles(job.test_file).status(), "data.test_file"));
+    PARAMO_ASSIGN_OR_RETURN(tests,
+                            PreflightFiles("data.test_file", job.test_file));
   }
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto files,
+      FindTrainingFiles(job.data_file, job.continues() ? job.test_file : ""));
   // A pipe has size 0. If columns may be absent, the stored model has a say in
   // what the patterns match.
   if (std::ranges::all_of(
-          *files, [](const DataFile& file) { return file.bytes == 0; }) ||
+          files, [](const DataFile& file) { return file.bytes == 0; }) ||
       job.example_format.absent_is_missing) {
     return absl::OkStatus();
   }
   PARAMO_RETURN_IF_ERROR(job.continues() ? AdoptModel(nullptr, job)
                                          : ExpandColumnPatterns(job));
-  PARAMO_RETURN_IF_ERROR(ReadFirstExample(job.data_file, job.example_format));
+  PARAMO_RETURN_IF_ERROR(ReadFirstExample(files, job.example_format));
   if (job.test_file.empty()) return absl::OkStatus();
   job.example_format.detect_parquet = true;
   job.example_format.weight_is_optional = true;
   job.example_format.skips_group = false;
-  return ReadFirstExample(job.test_file, job.example_format);
+  return ReadFirstExample(tests, job.example_format);
 }
 
 absl::Status PreflightData(const WorkerOptions& options) {
   if (!options.predict_file.empty()) {
-    return Annotate(FindDataFiles(options.predict_file).status(), "--predict");
+    return PreflightFiles("--predict", options.predict_file).status();
   }
   const JobFile& job = options.job;
   // A federation's owner reads no data, except in a simulation.

@@ -236,7 +236,7 @@ class ScoredPiece final : public ExamplePiece {
 absl::Status ScoreBlocks(Prediction& all, const Threads& threads) {
   const PieceSink sink = {[&] { return std::make_unique<ScoredPiece>(all); },
                           threads, ScoredPiece::kTextBytes, /*is_prompt=*/true};
-  SeparatorWarning separators(all.format);
+  SeparatorCheck separators(all.format);
   double input_bytes = 0;
   for (const DataBlock& block : all.blocks) input_bytes += block.bytes;
   const BlockPrefetch prefetch(all.blocks);
@@ -247,7 +247,7 @@ absl::Status ScoreBlocks(Prediction& all, const Threads& threads) {
     all.skipped.emplace_back();
     PARAMO_ASSIGN_OR_RETURN(const BlockRead read,
                             ReadBlock(block, all.format, sink));
-    separators.Observe(read.separators);
+    PARAMO_RETURN_IF_ERROR(separators.Observe(read.separators));
   }
   return ReportBadRows(all.blocks, all.skipped, all.scored,
                        all.format.max_bad_rows)
@@ -260,6 +260,8 @@ absl::Status PrintScores(const WorkerOptions& options, ModelSchema schema,
                          TrainedRows rows) {
   ExampleFormat& format = schema.format;
   format.needs_label = false;
+  // A share that suits a day of training data may be less than one row here.
+  if (format.max_bad_rows.percent > 0) format.max_bad_rows.rows = 1;
   if (!options.id_column.empty()) {
     format.id = options.id_column == "none" ? "" : options.id_column;
   }

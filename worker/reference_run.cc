@@ -13,6 +13,7 @@
 #include "worker/step/stored/continuation.h"
 #include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/schema_table.h"
+#include "worker/step/stored/start_bias.h"
 #include "worker/step/stored/weights_file.h"
 #include "worker/step/workload.h"
 #include "worker/worker.h"
@@ -93,6 +94,10 @@ absl::StatusOr<Workload> OpenFromStart(const WorkerOptions& options,
 absl::StatusOr<ReferenceResult> Train(
     const Workload& work, std::vector<TableState> start,
     const std::function<void(const ReferenceEpoch&)>& on_epoch) {
+  if (std::optional<TableState> bias = MakeStartBias(work)) {
+    start.resize(kBiasTable + 1);
+    start[kBiasTable] = *std::move(bias);
+  }
   const Updates updates = work.files.mode == RunFiles::Mode::kRepeat
                               ? Updates::kDiscard
                               : Updates::kApply;

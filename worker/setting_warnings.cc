@@ -1,20 +1,11 @@
 #include "worker/setting_warnings.h"
 
 #include <cstdlib>
-#include <string>
 
 #include "common/base/log.h"
-#include "worker/data/files/byte_source.h"
 
 namespace paramo {
 namespace {
-
-void WarnAboutFiles(const char* setting, const std::string& patterns) {
-  if (patterns.empty()) return;
-  for (const std::string& warning : ReviewDataFiles(patterns)) {
-    LogWarning("%s: %s", setting, warning);
-  }
-}
 
 // docs/internals/gpu.md has the counts behind this advice.
 void WarnAboutGpus(const WorkerOptions& options) {
@@ -37,13 +28,8 @@ void WarnAboutSettings(const WorkerOptions& options) {
       std::getenv("PARAMO_TRACE_DIR") == nullptr) {
     LogWarning("--trace-dir: --reference and --predict write no trace");
   }
-  if (predicts) {
-    WarnAboutFiles("--predict", options.predict_file);
-    return;
-  }
+  if (predicts) return;
   WarnAboutGpus(options);
-  WarnAboutFiles("data.file", options.job.data_file);
-  WarnAboutFiles("data.test_file", options.job.test_file);
   const TableChanges& limits = options.job.row_limits;
   if (options.reference &&
       (limits.admit_after || limits.expire_after_seconds || limits.max_rows)) {

@@ -10,6 +10,7 @@
 #include "absl/strings/str_split.h"
 #include "common/base/random.h"
 #include "common/features/date_cells.h"
+#include "common/features/list_cells.h"
 #include "common/hash/name_key.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
@@ -59,6 +60,11 @@ bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value,
   return seconds.has_value();
 }
 
+bool IsMissingNumber(absl::string_view cell) {
+  return IsMissingValue(cell) || cell == "NaT" ||
+         absl::StartsWith(cell, "0000-00-00");
+}
+
 bool IsMissingCell(absl::string_view cell, bool literal) {
   return literal ? cell.empty() : IsMissingValue(cell);
 }
@@ -72,17 +78,27 @@ uint64_t CellKey(uint64_t column_key, absl::string_view cell, int key_version,
   return CategoryKey(column_key, cell, key_version);
 }
 
-void AppendItems(absl::string_view cell, uint64_t column_key, uint32_t field,
+bool AppendItems(absl::string_view cell, uint64_t column_key, uint32_t field,
                  const ExampleFormat& format, std::vector<Feature>& features,
                  bool literal) {
-  if (IsMissingCell(cell, literal)) return;  // N/A may contain the separator
+  if (IsMissingCell(cell, literal)) return true;  // N/A may have the separator
   const size_t first = features.size();
-  for (const absl::string_view item : absl::StrSplit(cell, format.separator)) {
-    if (IsMissingCell(StripPadding(item), literal)) continue;
-    features.push_back(
-        {CellKey(column_key, item, format.key_version, literal), 1, field});
+  const auto append = [&](const auto& items) {
+    for (const absl::string_view item : items) {
+      if (IsMissingCell(StripPadding(item), literal)) continue;
+      features.push_back(
+          {CellKey(column_key, item, format.key_version, literal), 1, field});
+    }
+  };
+  if (IsListCell(cell, format)) {
+    const auto items = ParseListCell(cell, format.separator);
+    if (!items.has_value()) return false;
+    append(*items);
+  } else {
+    append(absl::StrSplit(cell, format.separator));
   }
   SortItems(first, features);
+  return true;
 }
 
 void SortItems(size_t first, std::vector<Feature>& features) {

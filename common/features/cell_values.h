@@ -31,6 +31,10 @@ inline bool ParseCount(absl::string_view text, float& value) {
 bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value,
                      DateOrder order = DateOrder::kUnknown);
 
+// Whether a cell of a numeric column is missing. That includes the null dates
+// of pandas and MySQL. `cell` has no padding.
+bool IsMissingNumber(absl::string_view cell);
+
 // Whether `cell`, which has no padding, is missing. In a `literal` cell, which
 // comes from a format that has nulls, words such as NA are ordinary values.
 bool IsMissingCell(absl::string_view cell, bool literal);
@@ -39,9 +43,10 @@ bool IsMissingCell(absl::string_view cell, bool literal);
 uint64_t CellKey(uint64_t column_key, absl::string_view cell, int key_version,
                  bool literal);
 
-// Appends a feature for each distinct item between format.separator, sorted by
-// key. Missing items add nothing.
-void AppendItems(absl::string_view cell, uint64_t column_key, uint32_t field,
+// Appends a feature for each distinct item of a list (list_cells.h), or between
+// format.separator, sorted by key. Missing items add nothing. Returns false for
+// a malformed list.
+bool AppendItems(absl::string_view cell, uint64_t column_key, uint32_t field,
                  const ExampleFormat& format, std::vector<Feature>& features,
                  bool literal = false);
 

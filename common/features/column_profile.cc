@@ -6,6 +6,7 @@
 #include "absl/strings/match.h"
 #include "common/base/log.h"
 #include "common/features/cell_values.h"
+#include "common/features/list_cells.h"
 #include "common/text/unicode.h"
 
 namespace paramo {
@@ -21,13 +22,6 @@ static_assert(sizeof(EncodedProfile) == kEncodedProfileBytes);
 
 uint64_t HashOfText(absl::string_view text, const ExampleFormat& format) {
   return CellKey(/*column_key=*/0, text, format.key_version, /*literal=*/true);
-}
-
-// Matches ('a', 'b') and (1, 2), but not text such as (none) or (new, used).
-bool IsPrintedTuple(absl::string_view cell) {
-  return cell.size() >= 4 && cell.front() == '(' && cell.back() == ')' &&
-         absl::StrContains("'\"-0123456789", cell[1]) &&
-         absl::StrContains(cell, ',');
 }
 
 bool HasValidRange(const EncodedProfile& record) {
@@ -123,6 +117,7 @@ ColumnProfiler::ColumnProfiler(const ExampleFormat& format)
     : keys_(ProfileKeys(format)),
       numeric_fields_(format.numeric_fields()),
       single_fields_(numeric_fields_ + format.categorical.size()),
+      reads_lists_(format.reads_lists()),
       missing_hash_(HashOfText("", format)),
       fields_(keys_.size()) {
   std::ranges::transform(kNullWords, word_hashes_, [&](absl::string_view word) {
@@ -148,6 +143,7 @@ void ColumnProfiler::Observe(const Example& example) {
     }
     if (next == first) traits |= ColumnProfile::kMissing;
   }
+  if (reads_lists_) return;
   for (size_t field = single_fields_; field < example.cells.size(); ++field) {
     const absl::string_view cell = example.cells[field];
     if (!IsBracketed(cell) && !IsPrintedTuple(cell)) continue;

@@ -36,7 +36,7 @@ struct ColumnProfile {
   enum Trait : uint32_t {
     kMissing = 1,        // a cell of categories was missing or empty
     kNullWord = 2,       // a category was one of kNullWords
-    kBracketedText = 4,  // a multi-valued cell of a text file was in brackets
+    kBracketedText = 4,  // a multi-valued cell in brackets was read as text
     kList = 8,           // this and the following are types of Parquet
     kDecimal = 16,
     kDuration = 32,
@@ -96,6 +96,7 @@ class ColumnProfiler {
   const std::vector<uint64_t> keys_;
   const size_t numeric_fields_;
   const size_t single_fields_;
+  const bool reads_lists_;
   const uint64_t missing_hash_;
   uint64_t word_hashes_[std::size(kNullWords)] = {};
   std::vector<ColumnProfile> fields_;

@@ -21,7 +21,7 @@ struct DateField {
 
 struct WrittenDate {
   std::array<DateField, 3> fields;  // in the order of the text
-  absl::string_view time;           // empty, or starts with a space or `T`
+  absl::string_view time;           // empty, or starts with a space, `T` or `:`
 };
 
 template <typename Predicate>
@@ -73,9 +73,18 @@ std::optional<WrittenDate> SplitDate(absl::string_view text) {
   }
   const bool has_year = date.fields[0].digits == 4 || date.fields[2].digits > 1;
   if (!has_year || names > 1 || (needs_name && names == 0)) return {};
-  if (!text.empty() && text[0] != ' ' && text[0] != 'T') return {};
+  if (absl::StartsWith(text, ", ")) text.remove_prefix(1);
+  // The logs of web servers have 05/Jan/2024:15:04:05.
+  if (!text.empty() && !absl::StrContains(" T:", text[0])) return {};
   date.time = text;
   return date;
+}
+
+// Matches 20240105. A date whose year comes last, such as 20012024, then has
+// the month 19 or 20, and is refused.
+bool IsCompactDate(absl::string_view text) {
+  return text.size() == 8 && std::ranges::all_of(text, absl::ascii_isdigit) &&
+         (absl::StartsWith(text, "19") || absl::StartsWith(text, "20"));
 }
 
 // Converts " 9:30:15 PM" to " 21:30:15", and keeps any other text.
@@ -108,6 +117,7 @@ std::string IsoSpelling(const WrittenDate& date, DateOrder order) {
   }
   if (day.digits == 0 || day.digits == 4 || month.digits == 4) return "";
   std::string time(date.time);
+  if (!time.empty()) time[0] = ' ';
   if (time.find(':') == 2) time.insert(time.begin() + 1, '0');  // as in " 9:30"
   if (has_order) ConvertTo24Hours(time);
   return absl::StrFormat("%04d-%02d-%02d%s", year.value, month.value, day.value,
@@ -121,6 +131,10 @@ std::optional<double> ParseDateCell(absl::string_view cell, DateOrder order) {
   std::optional<Timestamp> time = Timestamp::Parse(cell);
   if (!time.has_value()) {
     if (const auto date = SplitDate(cell)) iso = IsoSpelling(*date, order);
+    if (order != DateOrder::kUnknown && IsCompactDate(cell)) {
+      iso = absl::StrFormat("%s-%s-%s", cell.substr(0, 4), cell.substr(4, 2),
+                            cell.substr(6));
+    }
     time = Timestamp::Parse(iso);
   }
   if (!time.has_value()) return {};

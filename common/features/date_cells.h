@@ -18,7 +18,8 @@ inline constexpr std::array kDateOrderNames = {"", "day_first", "month_first"};
 // Returns the seconds since 1970 of a date. Without an `order`, the spelling
 // must have only one reading: its year has four digits, and either comes first
 // or the month is a name. A time may follow as in Timestamp::Parse, and with an
-// `order` also end in AM or PM. `cell` has no padding.
+// `order` also end in AM or PM. Eight digits are a date only with an `order`.
+// `cell` has no padding.
 std::optional<double> ParseDateCell(absl::string_view cell, DateOrder order);
 
 // Returns what follows the subject of an error about a cell that

@@ -26,18 +26,28 @@ enum class SplitRule {
 };
 
 // Version 1 reads a Parquet value as its text in a CSV file. Version 2 keeps
-// the meaning of its type (docs/formats/model.md).
-inline constexpr int kReadingVersion = 2;
+// the meaning of its type. Version 3 reads lists, limits the effect of
+// outliers, and never trains on a test file (docs/formats/model.md).
+inline constexpr int kReadingVersion = 3;
 
 // How a column writes the dates whose year comes last.
 enum class DateOrder { kUnknown, kDayFirst, kMonthFirst };
 
-// The bad rows that may be skipped. At most one member is above zero.
+// The bad rows that may be skipped. A job sets at most one member.
 struct BadRowLimit {
   uint64_t rows = 0;
   double percent = 0;  // of all rows
 
   bool allows_any() const { return rows > 0 || percent > 0; }
+};
+
+// The keys of `data` that a job file sets, of those whose absence has a meaning
+// of its own. A stated key overrules what the data suggests.
+struct StatedKeys {
+  bool scaling = false;
+  bool separator = false;
+  bool quote = false;
+  bool decimal = false;
 };
 
 struct EarlierTraining;
@@ -49,7 +59,7 @@ struct ExampleFormat {
   std::vector<std::string> numeric;      // fields 0, 1, ...
   std::vector<std::string> categorical;  // the fields after those
   std::vector<std::string> columns;      // names for files without a header
-  std::string delimiters = ",;\t|";      // candidates, tried in this order
+  std::string delimiters = ",;\t|\x01";  // candidates, tried in this order
   bool decimal_comma = false;
   std::string positive;  // the positive label; empty means the larger one
   Scaling scaling = Scaling::kNone;
@@ -76,6 +86,7 @@ struct ExampleFormat {
   std::string negative;             // the other label; needs `positive`
   BadRowLimit max_bad_rows;
   std::map<std::string, DateOrder> dates;  // by the name of a numeric column
+  StatedKeys stated;
 
   // The rest comes from the model, not from the job file. The defaults are
   // those of a model that does not record them.
@@ -85,11 +96,17 @@ struct ExampleFormat {
   std::vector<std::string> added_columns;  // since the model's first run
   // Null for a new model. Shared by the copies of this format.
   std::shared_ptr<const EarlierTraining> earlier;
+  // Set for an unfinished job of a release before 0.11.0, which has divided all
+  // Parquet files among its workers by their row groups.
+  bool has_first_layout = false;
 
   // Whether the files have named columns.
   bool csv() const {
     return !numeric.empty() || !categorical.empty() || !multi_valued.empty();
   }
+  bool reads_lists() const { return reading_version >= 3; }
+  bool limits_outliers() const { return reading_version >= 3 && csv(); }
+  bool spares_test_files() const { return reading_version >= 3; }
   bool reads_group() const {
     return needs_label && !group.empty() && !skips_group;
   }

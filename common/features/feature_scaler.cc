@@ -10,6 +10,13 @@ namespace {
 
 // The label's moments are stored like those of a feature with this key.
 constexpr uint64_t kLabelMomentsKey = 0xff'6c6162656c'ffff;  // "label"
+// So are the moments of the weights of the negative and the positive examples.
+constexpr uint64_t kClassMomentsKeys[] = {kLabelMomentsKey - 2,
+                                          kLabelMomentsKey - 1};
+
+bool IsFeatureKey(uint64_t key) {
+  return key < kClassMomentsKeys[0] || key > kLabelMomentsKey;
+}
 
 struct EncodedMoments {
   uint64_t key;
@@ -27,22 +34,18 @@ FeatureScaler::FeatureScaler(const ExampleFormat& format)
     : scaling_(format.scaling),
       numeric_fields_(format.numeric_fields()),
       center_(format.csv()),
+      limits_outliers_(format.limits_outliers()),
       logarithms_(scaling_ == Scaling::kLog ? kTabulatedCounts : 0) {
   for (size_t i = 0; i < logarithms_.size(); ++i) logarithms_[i] = SignedLog(i);
-}
-
-// Welford's update stays accurate for large values such as timestamps.
-void FeatureScaler::Moments::Add(double x, bool center) {
-  const double difference = x - mean;
-  ++count;
-  if (center) mean += difference / count;
-  squares += difference * (x - mean);
 }
 
 void FeatureScaler::Observe(absl::Span<const Feature> features) {
   if (!observes_features()) return;
   for (const Feature& feature : features) {
-    if (feature.field < numeric_fields_) {
+    if (feature.field >= numeric_fields_) continue;
+    if (limits_outliers_) {
+      binned_[feature.key].Add(feature.value);
+    } else {
       moments_[feature.key].Add(feature.value, center_);
     }
   }
@@ -52,19 +55,38 @@ void FeatureScaler::ObserveLabel(double label) {
   moments_[kLabelMomentsKey].Add(label, /*center=*/true);
 }
 
+void FeatureScaler::ObserveWeight(bool is_positive, double weight) {
+  moments_[kClassMomentsKeys[is_positive]].Add(weight);
+}
+
+void FeatureScaler::Finish() {
+  for (const auto& [key, bins] : std::exchange(binned_, {})) {
+    moments_[key] = bins.ComputeWithoutOutliers();
+  }
+}
+
+void FeatureScaler::Clear() {
+  moments_.clear();
+  binned_.clear();
+}
+
 std::string FeatureScaler::Encode() const {
   std::vector<EncodedMoments> records;
   records.reserve(moments_.size());
   for (const auto& [key, moments] : moments_) {
     records.push_back({key, moments.count, moments.mean, moments.squares});
   }
+  for (const auto& [key, bins] : binned_) {
+    for (const Moments& bin : bins.ListBins()) {
+      records.push_back({key, bin.count, bin.mean, bin.squares});
+    }
+  }
   if (records.empty()) return "";
-  std::ranges::sort(records, {}, &EncodedMoments::key);
+  std::ranges::stable_sort(records, {}, &EncodedMoments::key);
   return {reinterpret_cast<const char*>(records.data()),
           records.size() * sizeof(EncodedMoments)};
 }
 
-// Source: Chan, Golub, LeVeque 1979. Merging into nothing copies exactly.
 absl::Status FeatureScaler::Merge(absl::string_view encoded) {
   EncodedMoments other = {};
   while (encoded.size() >= sizeof(other)) {
@@ -73,13 +95,12 @@ absl::Status FeatureScaler::Merge(absl::string_view encoded) {
         !std::isfinite(other.count + other.mean + other.squares)) {
       break;
     }
-    Moments& moments = moments_[other.key];
-    const double difference = other.mean - moments.mean;
-    const double share = other.count / (moments.count + other.count);
-    moments.mean += difference * share;
-    moments.squares +=
-        other.squares + moments.count * share * difference * difference;
-    moments.count += other.count;
+    const Moments part = {other.count, other.mean, other.squares};
+    if (limits_outliers_ && IsFeatureKey(other.key)) {
+      binned_[other.key].Merge(part);
+    } else {
+      moments_[other.key].Merge(part);
+    }
     encoded.remove_prefix(sizeof(other));
   }
   return encoded.empty()
@@ -92,7 +113,7 @@ ScalingStatistics FeatureScaler::ComputeStatistics() const {
   statistics.label = label();
   MergeProfiles(columns_, statistics.columns);
   for (const auto& [key, moments] : moments_) {
-    if (key == kLabelMomentsKey) continue;
+    if (!IsFeatureKey(key)) continue;
     if (const auto found = Find(key)) statistics.features[key] = *found;
   }
   return statistics;
@@ -105,9 +126,20 @@ Standardizer FeatureScaler::label() const {
   return Find(kLabelMomentsKey).value_or(Standardizer{found->second.mean, 1});
 }
 
-double FeatureScaler::count(uint64_t key) const {
+Moments FeatureScaler::MomentsOf(uint64_t key) const {
   const auto found = moments_.find(key);
-  return found == moments_.end() ? 0 : found->second.count;
+  return found == moments_.end() ? Moments() : found->second;
+}
+
+double FeatureScaler::count(uint64_t key) const { return MomentsOf(key).count; }
+
+Moments FeatureScaler::label_moments() const {
+  return MomentsOf(kLabelMomentsKey);
+}
+
+double FeatureScaler::class_weight(bool is_positive) const {
+  const Moments weights = MomentsOf(kClassMomentsKeys[is_positive]);
+  return weights.count * weights.mean;
 }
 
 std::optional<Standardizer> FeatureScaler::Observed(uint64_t key) const {
@@ -154,9 +186,12 @@ void FeatureScaler::ScaleExample(size_t example, SparseFeatures& sparse) const {
   float* const values = sparse.values.data();
   size_t i = sparse.offsets[example];
   if (scaling_ == Scaling::kStandard) {
+    const float limit =
+        limits_outliers_ ? Standardizer::kDeviationsMax : INFINITY;
     for (; i < end && fields[i] < numeric; ++i) {
       const std::optional<Standardizer> standardizer = Find(sparse.keys[i]);
       values[i] = standardizer.has_value() ? standardizer->Apply(values[i]) : 0;
+      values[i] = std::clamp(values[i], -limit, limit);
     }
     return;
   }

@@ -15,6 +15,7 @@
 #include "common/features/batch.h"
 #include "common/features/column_profile.h"
 #include "common/features/example.h"
+#include "common/features/moments.h"
 
 namespace paramo {
 
@@ -22,6 +23,8 @@ namespace paramo {
 struct Standardizer {
   // By Chebyshev's inequality, at most 1/16 of the training data is that far.
   static constexpr int kFarDeviations = 4;
+  // With ExampleFormat::limits_outliers, no feature is farther than this.
+  static constexpr int kDeviationsMax = 10;
 
   double mean = 0;
   double deviation = 1;  // above 0
@@ -45,18 +48,26 @@ class FeatureScaler {
   explicit FeatureScaler(const ExampleFormat& format);
 
   // Whether Observe has any effect.
-  bool observes_features() const { return scaling_ == Scaling::kStandard; }
+  bool observes_features() const {
+    return scaling_ == Scaling::kStandard && numeric_fields_ > 0;
+  }
 
   // Add a training example, and the label of a regression, to the statistics.
   void Observe(absl::Span<const Feature> features);
   void ObserveLabel(double label);
+  // Adds the weight of a classifier's training example.
+  void ObserveWeight(bool is_positive, double weight);
+
+  // Completes the statistics, after the last Observe or Merge.
+  void Finish();
 
   // Adds to ScalingStatistics::columns, whatever is kept.
   void AddProfiles(const ColumnProfiles& part) {
     MergeProfiles(part, columns_);
   }
 
-  // Returns the means and deviations, for Merge: 32 bytes per feature.
+  // Returns the means and deviations, for Merge: 32 bytes per feature, or per
+  // magnitude of a feature whose outliers are limited.
   std::string Encode() const;
 
   // Adds the examples that another scaler observed. The last bits of the result
@@ -64,7 +75,7 @@ class FeatureScaler {
   // Errors: DATA_LOSS if `encoded` is malformed.
   absl::Status Merge(absl::string_view encoded);
 
-  void Clear() { moments_.clear(); }
+  void Clear();
 
   // Prefers the statistics of a trained model to the observed ones.
   void Keep(ScalingStatistics statistics) { kept_ = std::move(statistics); }
@@ -80,6 +91,11 @@ class FeatureScaler {
   std::optional<Standardizer> Observed(uint64_t key) const;
   std::optional<Standardizer> ObservedLabel() const;
 
+  // Of all labels that ObserveLabel got, however few.
+  Moments label_moments() const;
+  // The sum of what ObserveWeight got for a class.
+  double class_weight(bool is_positive) const;
+
   // Scales one example in place. Its numeric features must come first.
   void ScaleExample(size_t example, SparseFeatures& sparse) const;
 
@@ -88,13 +104,7 @@ class FeatureScaler {
                     SparseFeatures& out) const;
 
  private:
-  struct Moments {
-    void Add(double x, bool center);
-
-    double count = 0;
-    double mean = 0;
-    double squares = 0;  // sum of squared differences from the mean
-  };
+  Moments MomentsOf(uint64_t key) const;
   std::optional<Standardizer> Find(uint64_t key) const;
 
   const Scaling scaling_;
@@ -102,8 +112,11 @@ class FeatureScaler {
   // LIBSVM omits zeros, so shifting the other values would change their
   // meaning.
   const bool center_;
+  const bool limits_outliers_;
   std::vector<float> logarithms_;  // of small counts, for Scaling::kLog
   absl::flat_hash_map<uint64_t, Moments> moments_;
+  // With limits_outliers_, Finish derives the features' moments from these.
+  absl::flat_hash_map<uint64_t, BinnedMoments> binned_;
   ColumnProfiles columns_;
   std::optional<ScalingStatistics> kept_;
 };

@@ -76,6 +76,7 @@ void ForEachEntry(Schema& schema, Visit visit) {
   visit("job_version", schema.job_version, kOptional);
   visit("profiles", schema.statistics.columns, kOptional);
   visit("data.dates", format.dates, kOptional);
+  visit("data.states_quote", format.stated.quote, kOptional);
   visit("data.max_bad_rows", format.max_bad_rows.rows, kOptional);
   visit("data.max_bad_percent", format.max_bad_rows.percent, kOptional);
 }
@@ -290,6 +291,7 @@ std::string EncodeSchema(const ModelSchema& schema) {
   if (schema.statistics.columns.empty()) json.erase("profiles");
   const ExampleFormat& format = schema.format;
   if (format.dates.empty()) json.erase("data.dates");
+  if (!format.stated.quote) json.erase("data.states_quote");
   if (format.max_bad_rows.rows == 0) json.erase("data.max_bad_rows");
   if (format.max_bad_rows.percent == 0) json.erase("data.max_bad_percent");
   return Dump(json, /*ascii=*/true);

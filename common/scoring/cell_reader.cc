@@ -9,11 +9,12 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
+#include "common/features/cell_literals.h"
 #include "common/features/cell_values.h"
 #include "common/features/date_cells.h"
 #include "common/features/float_text.h"
 #include "common/features/libsvm_line.h"
-#include "common/scoring/cell_literals.h"
+#include "common/features/list_cells.h"
 #include "common/scoring/limits.h"
 #include "common/scoring/spellings.h"
 #include "common/text/feature_key.h"
@@ -132,7 +133,7 @@ absl::Status CellReader::ReadNumber(const Element& cell,
       if (ParseNumberCell(text, format_.decimal_comma, number, order)) {
         return number;
       }
-      return IsMissingValue(text) || IsNullWord(text) ? NAN : INFINITY;
+      return IsMissingNumber(text) || IsNullWord(text) ? NAN : INFINITY;
     }
   };
   const double number = std::visit(convert, cell);
@@ -154,6 +155,8 @@ absl::Status CellReader::ReadNumber(const Element& cell,
 absl::Status CellReader::ReadJoinedItems(const Element& cell,
                                          std::vector<Feature>& out) {
   const absl::string_view text = TextOf(cell);
+  const bool is_list = IsListCell(text, format_);
+  if (is_list && !has(ColumnProfile::kList)) return ReadListCell(text, out);
   const absl::string_view first = text.substr(0, text.find(format_.separator));
   if (IsBracketed(text) && !has(ColumnProfile::kBracketedText)) {
     const bool had_lists = has(ColumnProfile::kList);
@@ -172,11 +175,21 @@ absl::Status CellReader::ReadJoinedItems(const Element& cell,
       }
     }
   }
+  if (is_list) return ReadListCell(text, out);
   if (first.size() == text.size()) return AppendItem(cell, out);
   PARAMO_RETURN_IF_ERROR(
       SpendItems(std::ranges::count(text, format_.separator[0])));
   AppendItems(text, keys_[field_], field_, format_, out, literal_);
   return absl::OkStatus();
+}
+
+absl::Status CellReader::ReadListCell(absl::string_view text,
+                                      std::vector<Feature>& out) {
+  const size_t first = out.size();
+  if (!AppendItems(text, keys_[field_], field_, format_, out, literal_)) {
+    return BadCell(Quoted(text), kMalformedList);
+  }
+  return SpendItems(out.size() - first);
 }
 
 absl::Status CellReader::ReadItems(Cell items, std::vector<Feature>& out) {

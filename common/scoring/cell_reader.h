@@ -41,6 +41,7 @@ class CellReader {
   absl::Status ReadLine(const Element& cell, std::vector<Feature>& out);
   absl::Status ReadNumber(const Element& cell, std::vector<Feature>& out);
   absl::Status ReadJoinedItems(const Element& cell, std::vector<Feature>& out);
+  absl::Status ReadListCell(absl::string_view text, std::vector<Feature>& out);
   absl::Status ReadItems(Cell items, std::vector<Feature>& out);
   absl::Status AppendItem(const Element& item, std::vector<Feature>& out);
 

@@ -10,6 +10,7 @@
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
+#include "common/features/cell_literals.h"
 
 namespace paramo::scoring {
 
@@ -18,8 +19,7 @@ inline constexpr char kOutputName[] = "score";
 inline constexpr char kJsonLengthHeader[] = "Inference-Header-Content-Length";
 
 // An element of a tensor. The first alternative stands for JSON's null.
-using Element = std::variant<std::monostate, bool, int64_t, uint64_t, float,
-                             double, std::string>;
+using Element = Literal;
 
 struct InferInput {
   std::string name;

@@ -10,6 +10,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_replace.h"
+#include "absl/strings/str_replace.h"
 #include "absl/strings/strip.h"
 #include "common/base/check.h"
 
@@ -148,8 +149,9 @@ std::string Readable(absl::string_view text, size_t bytes_max) {
   return result;
 }
 
-std::string Quoted(absl::string_view text) {
-  return absl::StrCat("`", Readable(text, 48), "`");
+std::string Quoted(absl::string_view text, size_t bytes_max) {
+  const std::string shown = Readable(text, bytes_max);
+  return absl::StrCat("`", absl::StrReplaceAll(shown, {{"`", "\\x60"}}), "`");
 }
 
 }  // namespace paramo

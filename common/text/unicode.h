@@ -32,7 +32,8 @@ absl::string_view StripPadding(absl::string_view text);
 // and bytes that are not UTF-8 are escaped.
 std::string Readable(absl::string_view text, size_t bytes_max);
 
-// Shortens, escapes and quotes text from a file for a message.
-std::string Quoted(absl::string_view text);
+// Shortens, escapes and quotes text from a file for a message. Only the first
+// and the last character of the result are backticks.
+std::string Quoted(absl::string_view text, size_t bytes_max = 48);
 
 }  // namespace paramo

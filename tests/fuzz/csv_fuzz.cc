@@ -10,6 +10,7 @@
 #include "common/text/unicode.h"
 #include "tests/fuzz/fuzz_input.h"
 #include "tests/fuzz/packed_example.h"
+#include "worker/data/cell_text.h"
 #include "worker/data/files/example_files.h"
 
 namespace paramo {
@@ -76,12 +77,15 @@ PARAMO_FUZZ_TARGET(csv, const uint8_t* data, size_t size) {
   format.needs_label = size % 13 > 2;
   if (size % 19 < 9) format.max_bad_rows.percent = 100;
   if (size % 23 < 8) format.dates["x"] = paramo::DateOrder::kMonthFirst;
+  if (size % 29 < 20) format.reading_version = paramo::kReadingVersion;
+  format.stated.quote = size % 31 < 8;
   const auto whole = paramo::ReadKeys(file.path(), format, UINT64_MAX, 1 << 20);
   PARAMO_CHECK(whole == paramo::ReadKeys(file.path(), format, UINT64_MAX,
                                          1 + size / 16));
   const auto parts =
       paramo::ReadKeys(file.path(), format, 1 + size / 4, 1 << 20);
   for (const absl::Status& status : {whole.status(), parts.status()}) {
+    paramo::WithoutCells(status).IgnoreError();
     PARAMO_CHECK(status.ok() || absl::IsInvalidArgument(status) ||
                  absl::IsDataLoss(status) || absl::IsResourceExhausted(status));
   }

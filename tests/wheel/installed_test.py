@@ -141,8 +141,8 @@ def test_the_worker_reads_parquet_with_pyarrow():
 job: j
 epochs: 3
 workers: 1
-data: {format: parquet, file: d.parquet, test_file: d.parquet, label: y,
-       categorical: [x], global_batch: 50}
+data: {format: parquet, file: d.parquet, label: y, categorical: [x],
+       global_batch: 50}
 model: {kind: deepfm}
 optimizer: {rule: adagrad, lr: 0.1}
 """)

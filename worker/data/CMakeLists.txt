@@ -1,6 +1,6 @@
 paramo_library(worker/data
   SOURCES
-    dataset.cc example_piece.cc example_store.cc
+    cell_text.cc dataset.cc example_piece.cc example_store.cc
     indexed_dataset.cc label_set.cc labelled_data.cc phase_progress.cc spill_buffer.cc
     stop_request.cc
     bad_rows/bad_row_guard.cc bad_rows/bad_row_report.cc

@@ -1,6 +1,7 @@
 #include "worker/data/labelled_data.h"
 
 #include <algorithm>
+#include <cmath>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
@@ -71,8 +72,10 @@ class WholeData {
       : paths_(paths), format_(format) {}
 
   absl::Status Read() {
+    PARAMO_ASSIGN_OR_RETURN(const auto files,
+                            ListTrainingFiles(paths_, format_));
     PARAMO_ASSIGN_OR_RETURN(blocks_,
-                            ListDataBlocks(paths_.file, format_, UINT64_MAX));
+                            DivideIntoBlocks(files, format_, UINT64_MAX));
     PARAMO_ASSIGN_OR_RETURN(
         const auto tests,
         ListTestBlocks(paths_.test_file, format_, UINT64_MAX));
@@ -114,7 +117,7 @@ class WholeData {
     PARAMO_RETURN_IF_ERROR(CountBadRows());
     PARAMO_RETURN_IF_ERROR(CheckOverlap(train_blocks, rows));
     split_ = RowSplit(format_, blocks_, train_blocks, std::move(rows));
-    return absl::OkStatus();
+    return split_.refusal();
   }
 
   absl::StatusOr<LabelledData> Divide() {
@@ -129,15 +132,15 @@ class WholeData {
     const auto observed = [&](size_t) { return scaler_->observes_features(); };
     PhaseProgress progress("counting");
     for (size_t block = 0, first = 0; block < blocks_.size(); ++block) {
-      const auto visit = [&](size_t place, const StoredExample& example) {
+      const auto visit = [&](size_t place, StoredExample& example) {
+        example.label.id = example.label.id == positive;
         if (split_.IsTraining(block, place)) {
           train->Add(first + place);
-          positives += example.label.id == positive;
-          scaler_->Observe(example.features);
-          if (format_.regression) scaler_->ObserveLabel(example.label.target);
+          positives += example.label.id;
+          ObserveExample(example, format_, *scaler_);
         } else if (split_.HoldsOut(block, place)) {
           test->Add(first + place);
-          test_positives += example.label.id == positive;
+          test_positives += example.label.id;
         }
       };
       const auto advance = [&](size_t places) {
@@ -149,10 +152,11 @@ class WholeData {
       first += split_.rows(block);
     }
     progress.Finish();
+    scaler_->Finish();
+    const ClassCounts counts = {train->examples(), positives};
     if (!paths_.one_site) {
-      PARAMO_RETURN_IF_ERROR(CheckSplit({train->examples(), positives},
-                                        {test->examples(), test_positives},
-                                        paths_, format_));
+      PARAMO_RETURN_IF_ERROR(CheckSplit(
+          counts, {test->examples(), test_positives}, paths_, format_));
     }
     return LabelledData{std::move(train),
                         std::move(test),
@@ -161,7 +165,8 @@ class WholeData {
                         scaler_,
                         split_.rule(),
                         split_.files(),
-                        bad_rows_};
+                        bad_rows_,
+                        SumUpLabels(counts, *scaler_, format_)};
   }
 
  private:
@@ -221,6 +226,36 @@ void LogClasses(ClassCounts counts, const ExampleFormat& format,
 }
 
 }  // namespace
+
+absl::StatusOr<std::vector<DataFile>> ListTrainingFiles(
+    const DataPaths& paths, const ExampleFormat& format) {
+  return FindTrainingFiles(paths.file,
+                           format.spares_test_files() ? paths.test_file : "");
+}
+
+void ObserveExample(const StoredExample& example, const ExampleFormat& format,
+                    FeatureScaler& scaler) {
+  scaler.Observe(example.features);
+  if (format.regression) {
+    scaler.ObserveLabel(example.label.target);
+  } else if (!format.weight.empty()) {
+    scaler.ObserveWeight(example.label.id != 0, example.weight);
+  }
+}
+
+LabelTotals SumUpLabels(ClassCounts train, const FeatureScaler& scaler,
+                        const ExampleFormat& format) {
+  if (train.examples == 0) return {};
+  if (format.regression) {
+    const Moments labels = scaler.label_moments();
+    return {train.examples, labels.mean, labels.deviation()};
+  }
+  const double positive = scaler.class_weight(/*is_positive=*/true);
+  const double all = positive + scaler.class_weight(/*is_positive=*/false);
+  const double share =
+      all > 0 ? positive / all : 1.0 * train.positives / train.examples;
+  return {train.examples, share, std::sqrt(share * (1 - share))};
+}
 
 absl::Status CheckSplit(ClassCounts train, ClassCounts held_out,
                         const DataPaths& paths, const ExampleFormat& format) {

@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <memory>
 #include <string>
+#include <vector>
 
 #include "absl/status/statusor.h"
 #include "common/features/example.h"
@@ -22,6 +23,19 @@ struct DataPaths {
   Threads threads = {};   // that parse the files and fill batches
 };
 
+// Returns the files of paths.file that a model of `format` trains on.
+// Errors: those of FindTrainingFiles.
+absl::StatusOr<std::vector<DataFile>> ListTrainingFiles(
+    const DataPaths& paths, const ExampleFormat& format);
+
+// The labels of a run's training examples.
+struct LabelTotals {
+  uint64_t examples = 0;
+  // The positives' share of all weight, or the mean label of a regression.
+  double mean = 0;
+  double deviation = 0;
+};
+
 struct LabelledData {
   std::unique_ptr<Dataset> train;
   std::unique_ptr<Dataset> held_out;
@@ -31,12 +45,21 @@ struct LabelledData {
   SplitRule split = SplitRule::kOrder;
   RunFiles files = {};
   BadRowCounts bad_rows = {};  // that were skipped
+  LabelTotals train_labels = {};
 };
 
 struct ClassCounts {
   uint64_t examples = 0;
   uint64_t positives = 0;
 };
+
+// Adds a training example to the statistics. Its label's id is its class.
+void ObserveExample(const StoredExample& example, const ExampleFormat& format,
+                    FeatureScaler& scaler);
+
+// `scaler` has observed the examples that `train` counts.
+LabelTotals SumUpLabels(ClassCounts train, const FeatureScaler& scaler,
+                        const ExampleFormat& format);
 
 // Logs the counts.
 // Errors: INVALID_ARGUMENT if the training or test files are empty, or a new

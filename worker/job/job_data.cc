@@ -93,6 +93,7 @@ void ReadColumns(YamlMap& data, ExampleFormat& format) {
   data.Choice("absent_columns", absent, {"error", "missing"});
   format.absent_is_missing = absent == "missing";
   data.Text("separator", format.separator);
+  format.stated.separator = data.Find("separator") != nullptr;
   if (format.separator == "\\t") format.separator = {'\t'};
   if (format.separator.empty()) {
     data.Refuse("separator", "is empty; write it in quotes, such as \"|\"");
@@ -141,6 +142,8 @@ void ReadTextSyntax(YamlMap& data, ExampleFormat& format) {
   std::string decimal = "point";
   data.Choice("decimal", decimal, {"point", "comma"});
   format.decimal_comma = decimal == "comma";
+  format.stated.decimal = data.Find("decimal") != nullptr;
+  format.stated.quote = data.Find("quote") != nullptr;
 }
 
 void RefuseTextSyntax(YamlMap& data) {
@@ -249,6 +252,8 @@ void ReadExampleFormat(YamlMap& data, JobFile& job) {
     }
   }
   data.Choice("scaling", scaling, {"none", "log", "standard"});
+  // Without a stated scaling, AdoptModel decides.
+  format.stated.scaling = data.Find("scaling") != nullptr || scaling != "none";
   format.scaling = scaling == "log"        ? Scaling::kLog
                    : scaling == "standard" ? Scaling::kStandard
                                            : Scaling::kNone;

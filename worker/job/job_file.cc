@@ -12,6 +12,7 @@
 #include "worker/job/job_data.h"
 #include "worker/job/job_optimizer.h"
 #include "worker/job/job_prefetch.h"
+#include "worker/job/job_release.h"
 #include "worker/job/job_strategy.h"
 #include "worker/job/schedule_factor.h"
 
@@ -43,6 +44,21 @@ void CheckName(YamlMap& map, const char* key, const std::string& name,
       "digit, for example fashion-2")));
 }
 
+// The other models have no defaults for `epochs`, `workers` and
+// `data.global_batch`, and a federation replaces these keys.
+bool NeedsTrainingKeys(const JobFile& job) {
+  return job.strategy != Strategy::kFederated && !job.classifier();
+}
+
+// Larger batches take fewer steps, and one pass then learns less
+// (docs/reference/benchmarks.md#defaults).
+size_t DefaultGlobalBatch(size_t workers) {
+  constexpr size_t kBatch = 256;
+  constexpr size_t kWorkerBatchMin = 16;
+  static_assert(kWorkerBatchMin * kWorkersPerJobMax <= kBatchMax);
+  return workers * std::max((kBatch + workers - 1) / workers, kWorkerBatchMin);
+}
+
 void ReadData(YamlMap& data, JobFile& job) {
   data.Choice("format", job.data_format,
               {"idx", "libsvm", "debgraph", "csv", "tsv", "criteo", "parquet"})
@@ -68,8 +84,9 @@ void ReadData(YamlMap& data, JobFile& job) {
         "partition",
         "`blocks` applies to the models logistic and deepfm; use `random`");
   }
+  if (job.continues()) job.global_batch = DefaultGlobalBatch(job.workers);
   data.Int("global_batch", job.global_batch, {1, kBatchMax});
-  if (job.strategy != Strategy::kFederated) data.Required();
+  if (NeedsTrainingKeys(job)) data.Required();
   data.Int("batches_per_data_shard", job.batches_per_data_shard,
            {1, kBatchMax});
 }
@@ -217,6 +234,13 @@ bool AreEqual(const YamlNode& first, const YamlNode& second) {
          std::ranges::equal(first.items, second.items, AreEqual);
 }
 
+// The format decides which keys are required. ReadData checks it.
+std::string PeekDataFormat(const YamlNode& root) {
+  const YamlNode* data = root.Find("data");
+  const YamlNode* format = data != nullptr ? data->Find("format") : nullptr;
+  return format != nullptr ? format->text : "";
+}
+
 absl::StatusOr<JobFile> ReadJob(const YamlNode& root, absl::string_view text) {
   JobFile job;
   job.text = std::string(text.data(), text.size());
@@ -227,19 +251,25 @@ absl::StatusOr<JobFile> ReadJob(const YamlNode& root, absl::string_view text) {
   CheckName(map, "job", job.job, kTableNameBytesMax);
   map.Text("sync", sync);
   ReadStrategy(map, job);
+  if (job.strategy != Strategy::kFederated) job.epochs = job.workers = 1;
+  job.data_format = PeekDataFormat(root);
   map.Int("epochs", job.epochs, {1, kEpochsMax});
-  if (job.strategy != Strategy::kFederated) map.Required();
+  // With one epoch, early stopping would have nothing to choose from.
+  const bool stops_early = job.continues() && root.Find("early_stopping");
+  if (NeedsTrainingKeys(job) || stops_early) map.Required();
   map.Int("seed", job.seed, {0, INT64_MAX});
   map.Int("workers", job.workers, {1, int64_t{kWorkersPerJobMax}});
-  if (job.strategy != Strategy::kFederated) map.Required();
+  if (NeedsTrainingKeys(job)) map.Required();
   map.Map("data", [&](YamlMap& data) { ReadData(data, job); }).Required();
   map.Map("model", [&](YamlMap& model) { ReadModel(model, job); }).Required();
-  map.Map("optimizer", [&](YamlMap& rule) { ReadOptimizer(rule, job); })
-      .Required();
+  if (job.continues()) SetDefaultOptimizer(job);
+  map.Map("optimizer", [&](YamlMap& rule) { ReadOptimizer(rule, job); });
+  if (!job.continues()) map.Required();
   map.Map("averaging", [&](YamlMap& part) { ReadAveraging(part, job); });
   job.derives_blocks = job.dense();
   map.Map("tables", [&](YamlMap& tables) { ReadTables(tables, job); });
   ReadEarlyStopping(map, job);
+  ReadRelease(map, job);
   ReadStrategySettings(map, job);
   ReadCompress(map, job);
   ReadPrefetch(map, job);

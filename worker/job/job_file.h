@@ -20,6 +20,7 @@
 #include "worker/job/job_federated.h"
 #include "worker/job/job_gossip.h"
 #include "worker/job/job_parallel.h"
+#include "worker/job/job_release.h"
 
 namespace paramo {
 
@@ -99,6 +100,9 @@ struct JobFile {
   sdk::Durability durability = sdk::Durability::kLogged;
   // Admission, expiry and max_rows of sparse tables, if the file sets them.
   TableChanges row_limits;
+
+  ReleaseSettings release;
+  RunIdentity run;  // set by the worker
 
   std::string text;  // the file itself
 

@@ -66,8 +66,19 @@ void ReadSchedule(YamlMap& map, Schedule& schedule) {
 
 }  // namespace
 
+// Unlike adagrad, ftrl takes a small first step for a small gradient, which
+// matters for rare clicks (docs/reference/benchmarks.md#defaults). The tables
+// of stored models have these values, so a change would refuse those models.
+void SetDefaultOptimizer(JobFile& job) {
+  job.rule = "ftrl";
+  job.rule_params = {{"lr", job.kind().has_layers ? 0.1 : 0.25}};
+}
+
 void ReadOptimizer(YamlMap& optimizer, JobFile& job) {
-  optimizer.Choice("rule", job.rule, ListOfferedRules()).Required();
+  const std::string default_rule = job.rule;
+  optimizer.Choice("rule", job.rule, ListOfferedRules());
+  if (default_rule.empty()) optimizer.Required();
+  if (job.rule != default_rule) job.rule_params.clear();
   optimizer.Map("clipping",
                 [&](YamlMap& map) { ReadClipping(map, job.clipping); });
   optimizer.Map("schedule",

@@ -6,8 +6,12 @@
 
 namespace paramo {
 
+// For logistic and deepfm. Call it after the model has been read.
+void SetDefaultOptimizer(JobFile& job);
+
 // Reads the map `optimizer`: the rule with its hyper-parameters, clipping, and
-// the schedule. Errors stay with the map.
+// the schedule. The default lr applies only to the default rule. Errors stay
+// with the map.
 void ReadOptimizer(YamlMap& optimizer, JobFile& job);
 
 // Reads the map `averaging`.

@@ -43,24 +43,46 @@ double ShownLoss(const JobFile& job, double loss) {
   return job.example_format.regression ? std::sqrt(loss) : loss;
 }
 
-}  // namespace
-
-void WarnIfWorseThanConstant(const JobFile& job, const Sync& sync,
-                             const Evaluation& held_out) {
-  if (!held_out.is_worse_than_constant) return;
+// A new model starts as the best constant, so its steps have led away from it.
+std::string AdviseOnUselessModel(const JobFile& job, const Sync& sync) {
   const ExampleFormat& format = job.example_format;
   std::string advice = AdviseLowerRate(job, sync);
   if (format.numeric_fields() > 0 && format.scaling == Scaling::kNone) {
-    advice += ". If features have large values, set `data.scaling: standard`";
+    advice = absl::StrCat(
+        "if features have large values, train a new model with `data.scaling: "
+        "standard`; otherwise ",
+        advice);
   }
   if (job.epochs > 1 && !job.keep_best) {
     advice += ". If earlier epochs were better, raise model.l2 or lower epochs";
   }
-  LogWarning(
+  if (!job.test_file.empty()) {
+    advice += ". Also check that data.test_file resembles the training data";
+  }
+  return advice;
+}
+
+}  // namespace
+
+absl::Status CheckBetterThanConstant(const JobFile& job, const Sync& sync,
+                                     const Evaluation& held_out) {
+  const bool has_failed =
+      held_out.is_worse_than_training_mean || std::isinf(held_out.loss);
+  if (!has_failed && !held_out.is_worse_than_constant) return absl::OkStatus();
+  const std::string problem = absl::StrFormat(
       "the model is worse than a constant prediction (held-out %s %.4g against "
-      "%.4g); %s",
+      "%.4g)",
       NameOfLoss(job), ShownLoss(job, held_out.loss),
-      ShownLoss(job, held_out.constant_loss), advice);
+      ShownLoss(job, held_out.constant_loss));
+  if (has_failed) {
+    return absl::OutOfRangeError(
+        absl::StrCat(problem, "; ", AdviseOnUselessModel(job, sync)));
+  }
+  LogWarning(
+      "%s, but not than the mean label of its training data. If the training "
+      "data is a sample of one class, correct for that with data.weight",
+      problem);
+  return absl::OkStatus();
 }
 
 void CompareWithStart(const JobFile& job, const Sync& sync,

@@ -122,7 +122,7 @@ class Classifier final : public SparseModel {
   }
 
   absl::StatusOr<Evaluation> ScoreHeldOut(ExampleScorer& scorer) const {
-    Metrics metrics(data_.format.regression);
+    Metrics metrics(data_.format.regression, data_.cache_dir);
     PhaseProgress progress("evaluating", "examples");
     uint64_t done = 0;
     const auto score = [&](const Batch& batch) -> absl::Status {
@@ -133,7 +133,9 @@ class Classifier final : public SparseModel {
     };
     PARAMO_RETURN_IF_ERROR(ForEachBatch(data_.held_out, score));
     progress.Finish();
-    return metrics.Finish();
+    Evaluation result = metrics.Finish(data_.mean_label);
+    PARAMO_RETURN_IF_ERROR(metrics.status());
+    return result;
   }
 
   void ReportGroups(const Evaluation& result) const {

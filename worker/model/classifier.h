@@ -2,6 +2,8 @@
 #pragma once
 
 #include <memory>
+#include <optional>
+#include <string>
 #include <vector>
 
 #include "common/features/example.h"
@@ -27,6 +29,8 @@ struct ClassifierData {
   std::vector<uint64_t> seeds = {};  // of each table's initial rows, for `l2`
   // Of `train`, for `l2`. Empty if each step gets its uses from SetKeyUses.
   const KeyTotals* totals = nullptr;
+  std::optional<double> mean_label = {};  // of `train`
+  std::string cache_dir = "/var/tmp";     // for the scores of `held_out`
 };
 
 // The model reads Batch::sparse, and logs a warning if large feature values

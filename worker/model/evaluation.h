@@ -22,6 +22,8 @@ struct Evaluation {
   double constant_loss = 0;  // of always predicting the mean label
   // Whether `loss` exceeds `constant_loss` by more than chance explains.
   bool is_worse_than_constant = false;
+  // The same for always predicting the mean label of the training data.
+  bool is_worse_than_training_mean = false;
   HeldOutLoss loss_in_parts = {};
   // With data.auc_group: all groups, and those that have both classes.
   size_t groups = 0;

@@ -10,7 +10,8 @@ constexpr double kRelativeRiseMin = 0.002;
 
 }  // namespace
 
-bool IsClearlyWorse(const HeldOutLoss& before, const HeldOutLoss& after) {
+double StandardErrorOfRise(const HeldOutLoss& before,
+                           const HeldOutLoss& after) {
   constexpr size_t kParts = HeldOutLoss::kParts;
   const double rise = after.mean - before.mean;
   double squares = 0;
@@ -18,9 +19,13 @@ bool IsClearlyWorse(const HeldOutLoss& before, const HeldOutLoss& after) {
     const double own_rise = after.parts[part] - before.parts[part];
     squares += std::pow(own_rise - rise / kParts, 2);
   }
-  const double standard_error = std::sqrt(squares * kParts / (kParts - 1));
+  return std::sqrt(squares * kParts / (kParts - 1));
+}
+
+bool IsClearlyWorse(const HeldOutLoss& before, const HeldOutLoss& after) {
+  const double rise = after.mean - before.mean;
   return rise > kRelativeRiseMin * before.mean &&
-         rise > kStandardErrors * standard_error;
+         rise > kStandardErrors * StandardErrorOfRise(before, after);
 }
 
 }  // namespace paramo

@@ -18,6 +18,9 @@ struct HeldOutLoss {
   std::array<double, kParts> parts = {};  // they add up to `mean`
 };
 
+// Returns the standard error of after.mean - before.mean.
+double StandardErrorOfRise(const HeldOutLoss& before, const HeldOutLoss& after);
+
 // Whether the loss has risen by more than 0.2%, and by more than three standard
 // errors of the difference. False if either loss is unknown.
 bool IsClearlyWorse(const HeldOutLoss& before, const HeldOutLoss& after);

@@ -1,20 +1,24 @@
 // Compares a model's outputs with the labels.
 #pragma once
 
-#include <cstdint>
-#include <utility>
-#include <vector>
+#include <array>
+#include <optional>
+#include <string>
 
+#include "absl/status/status.h"
 #include "absl/types/span.h"
 #include "worker/data/dataset.h"
 #include "worker/model/evaluation.h"
+#include "worker/model/score_sorter.h"
 
 namespace paramo {
 
-// All figures are weighted by Batch::weights. Threads: one.
+// All figures are weighted by Batch::weights. The scores of many examples go to
+// `cache_dir`. Threads: one.
 class Metrics {
  public:
-  explicit Metrics(bool regression) : regression_(regression) {}
+  explicit Metrics(bool regression, const std::string& cache_dir = "/var/tmp")
+      : regression_(regression), scored_(cache_dir), members_(cache_dir) {}
 
   // Shapes: outputs [batch.size], as ExampleScorer::Score returns them.
   void Add(const Batch& batch, absl::Span<const float> outputs);
@@ -24,25 +28,37 @@ class Metrics {
   // If the batches had groups, the figure held_out_group_auc is the mean AUC of
   // the groups, each weighted by the sum of its examples' weights. It leaves
   // out the groups without an AUC, and is NaN if none remains.
-  Evaluation Finish();
+  //
+  // Call it once. `training_mean` is the mean label of the training data.
+  Evaluation Finish(std::optional<double> training_mean = {});
+
+  // The error of the cache, after which the result of Finish is incomplete.
+  const absl::Status& status() const { return status_; }
 
  private:
-  struct GroupMember {
-    uint64_t group = 0;
-    std::pair<float, float> scored;
+  // Weighted sums.
+  struct LabelSums {
+    double weight = 0;
+    double labels = 0;
+    double squares = 0;
   };
 
+  double ComputeAuc();
   void AddGroupAuc(Evaluation& result);
-  void CompareWithConstant(Evaluation& result) const;
+  HeldOutLoss ComputeConstantLoss(double prediction) const;
+  void CompareWithConstant(std::optional<double> training_mean,
+                           Evaluation& result) const;
 
   const bool regression_;
-  // Each logit with its weight, which is negated for the negative class.
-  std::vector<std::pair<float, float>> scored_;
+  ScoreSorter scored_;   // all examples, in one group
+  ScoreSorter members_;  // the examples that have a group
   bool is_grouped_ = false;
-  std::vector<GroupMember> members_;
+  bool has_nan_ = false;
+  absl::Status status_;
   double weight_ = 0;
   double loss_ = 0;  // weighted sums
   decltype(HeldOutLoss::parts) loss_parts_ = {};
+  std::array<LabelSums, HeldOutLoss::kParts> label_parts_ = {};
   double score_ = 0;
   double label_ = 0;
   double label_squares_ = 0;

@@ -124,7 +124,8 @@ absl::StatusOr<ReferenceResult> TrainSparseReference(
     const JobFile& job, SparseModel& model, const Dataset& train,
     const std::function<void(const ReferenceEpoch&)>& on_epoch,
     std::vector<TableState> start, Updates updates) {
-  const bool continues = !start.empty();
+  // The start of a new model is at most its bias.
+  const bool continues = !start.empty() && job.example_format.earlier;
   SparseReference reference(job, model, train.examples(), std::move(start),
                             updates);
   HeldOutLoss start_loss;
@@ -135,7 +136,8 @@ absl::StatusOr<ReferenceResult> TrainSparseReference(
   auto result = TrainRounds(job, train, reference, on_epoch);
   if (!result.ok()) return result;
   result->tables = reference.TakeStates();
-  WarnIfWorseThanConstant(job, Sync::kBsp, result->held_out);
+  PARAMO_RETURN_IF_ERROR(
+      CheckBetterThanConstant(job, Sync::kBsp, result->held_out));
   CompareWithStart(job, Sync::kBsp, start_loss, result->held_out);
   return result;
 }

@@ -10,6 +10,7 @@ paramo_library(worker/step
     stored/staged_weights.cc stored/start_loss.cc stored/survey_table.cc stored/table_rows.cc
     stored/weights_file.cc stored/job_claim.cc stored/use_tags.cc
     stored/stored_summary.cc stored/row_layout.cc stored/shared_tasks.cc stored/worker_manifest.cc
+    stored/run_record.cc stored/start_bias.cc
     uses/count_uses.cc uses/released_uses.cc uses/share_uses.cc uses/step_uses.cc
     uses/tag_writer.cc uses/undo_tags.cc uses/use_lists.cc
   ALONE stored/staged_weights.cc

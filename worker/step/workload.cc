@@ -5,6 +5,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "worker/data/files/byte_source.h"
 #include "worker/data/formats/idx_dataset.h"
 #include "worker/data/indexed_dataset.h"
 #include "worker/data/labelled_data.h"
@@ -51,9 +52,17 @@ ClassifierData ClassifierDataOf(const Workload& work) {
   const JobFile& job = work.job;
   std::vector<uint64_t> seeds(job.feature_model.Tables().size());
   for (size_t t = 0; t < seeds.size(); ++t) seeds[t] = job.TensorSeed(t);
-  return {*work.train,       *work.test,      job.example_format,
-          work.scaler.get(), job.l2,          !job.test_file.empty(),
-          work.files,        std::move(seeds), work.totals.get()};
+  return {.train = *work.train,
+          .held_out = *work.test,
+          .format = job.example_format,
+          .scaler = work.scaler.get(),
+          .l2 = job.l2,
+          .test_file = !job.test_file.empty(),
+          .files = work.files,
+          .seeds = std::move(seeds),
+          .totals = work.totals.get(),
+          .mean_label = work.train_labels.mean,
+          .cache_dir = job.cache_dir};
 }
 
 absl::Status AddClassifier(LabelledData data, Workload& work) {
@@ -62,6 +71,7 @@ absl::Status AddClassifier(LabelledData data, Workload& work) {
   work.test = std::move(data.held_out);
   work.examples_fingerprint = data.fingerprint;
   work.labels = data.labels;
+  work.train_labels = data.train_labels;
   if (const auto& earlier = job.example_format.earlier) {
     // The data of one day may lack a class.
     LabelNames& labels = work.labels;
@@ -95,6 +105,9 @@ absl::Status OpenClassifier(Workload& work) {
   const JobFile& job = work.job;
   const DataPaths paths = {job.data_file, job.test_file, job.cache_dir,
                            IsOneSite(job), job.threads};
+  PARAMO_RETURN_IF_ERROR(Annotate(CheckNoLakeTable(paths.file), "data.file"));
+  PARAMO_RETURN_IF_ERROR(
+      Annotate(CheckNoLakeTable(paths.test_file), "data.test_file"));
   WarnOfAbsentColumns(paths.file, job.example_format);
   WarnOfAbsentColumns(paths.test_file, job.example_format);
   if (job.partition == Partition::kBlocks &&

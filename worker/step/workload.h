@@ -43,6 +43,7 @@ struct Workload {
   uint64_t start_fingerprint = 0;     // of --load-weights
   HeldOutLoss start_loss;             // in a cluster, of AgreeOnStartLoss
   LabelNames labels;
+  LabelTotals train_labels;
   SplitRule split = SplitRule::kOrder;
   RunFiles files;
   std::vector<std::pair<std::string, double>> bad_rows;  // by output key

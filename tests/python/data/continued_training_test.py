@@ -199,13 +199,15 @@ def test_odd_days_give_warnings():
         (frame.assign(price=np.nan), {}, "values of column `price` are miss"),
         (frame.assign(y=True), {}, "has no AUC"),
         (frame[:2], {}, "has no AUC"),
-        (frame, {"test_file": ["c", "b"]}, "b is both training and test"),
         (frame, {"test_file": ["c", "a"]}, "trained on the test file a"),
     ]:
         changed.to_csv("today", index=False)
         write_job(data | {"file": "today"} | more)
         log = train("--load-weights=first.npz")
         assert re.search(warning, log) if warning else "\nW" not in log
+    write_job(data | {"file": "today", "test_file": ["c", "b"]})
+    log = train("--load-weights=first.npz", status=1)
+    assert "the test file b has the same rows as today" in log
     write_job({"file": "a"}, optimizer={"rule": "ftrl", "lr": 0.1, "l1": 9})
     assert "held-out data uses are zero" in train()
 
@@ -214,7 +216,7 @@ def test_a_file_that_does_not_fit_is_refused():
     write_job({"file": "a"})
     train()
     arrays = dict(np.load("m.npz"))
-    schema = json.loads(arrays["schema"].tobytes()) | {"reading_version": 3}
+    schema = json.loads(arrays["schema"].tobytes()) | {"reading_version": 4}
     later = np.frombuffer(json.dumps(schema).encode(), np.uint8)
     for change, message in [
         ({"history": arrays["history"][:-3]}, "summary is damaged"),

@@ -122,10 +122,12 @@ def bucket(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Minio]:
 )
 def test_s3_gives_the_result_of_a_local_file(key: str) -> None:
     url = f"s3://data/{key}"
-    local = scores(test_file="train.csv")
+    Path("test.csv").write_text(HEADER + "".join(ROWS[:100]))
+    local = scores(test_file="test.csv")
     assert len(local) == len(ROWS)
     assert len(set(local)) == 7
-    remote = scores(url, file=url, test_file=url)
+    remote = scores(url, file=url, test_file="test.csv")
+    worker("--reference", file="test.csv", test_file=url)
     if key == "all.csv":
         assert remote == local
     # Several files are shuffled in another order.
@@ -255,6 +257,55 @@ def test_a_large_parquet_file_takes_few_requests(
         np.load(x)["weight_values"] for x in ("local.npz", "s3.npz")
     )
     assert np.array_equal(local, remote)
+
+
+@needs_parquet
+@pytest.mark.parametrize("rows, requests_each", [(2000, 1), (30_000, 2)])
+def test_only_its_reader_opens_one_of_many_parquet_files(
+    bucket, requests, address, name, rows, requests_each
+):
+    folder = f"many{rows}"
+    write_parts(bucket, folder, files=8, rows=rows, columns=10)
+    keys = {"format": "parquet", "workers": 2, "global_batch": 4000}
+    keys |= {"job": name, "numeric": ["c9"]}
+    worker("--reference", "--save-weights=local.npz", file=folder, **keys)
+    write_job(file=f"s3://data/{folder}", **keys)
+    command = binary("paramo-worker"), "--job=job.yaml", f"--address={address}"
+    with (
+        started([*command, "--save-weights=s3.npz"], **PIPED) as first,
+        started(command, **PIPED) as second,
+    ):
+        finish(first)
+        finish(second)
+    assert list(requests.counts.values()) == [requests_each] * 8
+    local, remote = (
+        np.load(x)["weight_values"] for x in ("local.npz", "s3.npz")
+    )
+    np.testing.assert_allclose(local, remote, atol=1e-5)
+
+
+def test_throttling_uses_up_no_attempts(requests, monkeypatch):
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
+    requests.before = lambda name, count: {1: 503, 2: 429}.get(count)
+    worker("--reference", file="s3://data/all.csv")
+    requests.before = lambda name, count: 500
+    error = worker("--reference", file="s3://data/all.csv", status=1)
+    assert "HTTP 500" in error
+
+
+def test_an_object_that_is_replaced_by_one_of_its_size_is_refused(
+    bucket, requests
+):
+    bucket.request("PUT", "/data/changing.csv", body=CSV.encode())
+
+    def replace(_: str, count: int) -> None:
+        if count == 2:
+            other = CSV.replace("u1", "u2").encode()
+            bucket.request("PUT", "/data/changing.csv", body=other)
+
+    requests.before = replace
+    keys = {"file": "s3://data/changing.csv", "workers": 2}
+    assert "was replaced" in worker("--reference", status=1, **keys)
 
 
 def test_shares_of_text_in_s3_take_one_request_for_each_block(requests):

@@ -12,6 +12,7 @@ from support.worker_runs import (
     train,
     write_job,
     write_part,
+    write_test_rows,
 )
 
 
@@ -51,8 +52,9 @@ def test_many_similar_files_give_few_warnings():
 
 
 def test_a_label_with_a_decimal_comma_names_its_setting():
-    Path("a.csv").write_text("y;user\n" + "1,5;a\n3,0;b\n" * 20)
-    data = {"format": "csv", "file": "a.csv", "test_file": "a.csv"}
+    Path("a.csv").write_text("y;user\n" + "1,5;a\n3,0;b\n" * 20 + "3;b\n")
+    data = {"format": "csv", "file": "a.csv"}
+    data["test_file"] = write_test_rows("a.csv")
     model = {"kind": "logistic", "task": "regression"}
     write_job(data, model=model)
     assert "set data.decimal" in train(status=1)
@@ -63,7 +65,7 @@ def test_a_label_with_a_decimal_comma_names_its_setting():
 @pytest.mark.parametrize(
     "form", ["csv", pytest.param("parquet", marks=needs_parquet)]
 )
-def test_another_separator_gives_a_warning(form):
+def test_another_separator_is_refused_unless_the_job_states_its_own(form):
     columns = {
         "y": [0, 1] * 20,
         "user": ["a", "b"] * 20,
@@ -75,8 +77,11 @@ def test_another_separator_gives_a_warning(form):
     rows = [columns, *zip(*columns.values(), strict=True)]
     Path("csv").write_text("".join(",".join(map(str, x)) + "\n" for x in rows))
     data = {"format": form, "file": form}
-    write_job(data | {"multi_valued": ["seen", "genres", "tags"]})
-    warning = r"column `(\w+)` is multi-valued.*`data.separator: (.*)`"
+    lists = {"multi_valued": ["seen", "genres", "tags"]}
+    write_job(data | lists)
+    warning = r"column `(\w+)` is multi-valued.*?`data.separator: (.*?)`"
+    assert re.findall(warning, train(status=1)) == [("seen", '"^"')]
+    write_job(data | lists | {"separator": "|"})
     assert re.findall(warning, train()) == [("seen", '"^"')]
     _, log = run(f"--predict={form}", "--load-weights=m.npz")
     assert re.findall(warning, log) == [("seen", '"^"')]

@@ -12,7 +12,15 @@ from support.jobs import summary
 from support.processes import finish
 from support.snapshots import cli
 from support.waiting import wait_until
-from support.worker_runs import JOB, predict, run, started, train, write_job
+from support.worker_runs import (
+    JOB,
+    predict,
+    run,
+    started,
+    train,
+    write_job,
+    write_test_rows,
+)
 
 from paramo.local import binary
 
@@ -30,7 +38,8 @@ def distinct_users(tmp_path, monkeypatch):
 
 
 def write(optimizer, batch=BATCH, **keys):
-    data = {"format": "csv", "file": "a.csv", "test_file": "a.csv"}
+    data = {"format": "csv", "file": "a.csv"}
+    data["test_file"] = write_test_rows("a.csv")
     data |= {"categorical": "*", "global_batch": batch}
     write_job(data, optimizer=optimizer, **{"epochs": 1} | keys)
 
@@ -219,14 +228,15 @@ def test_options_for_stale_gradients_lock_no_worker_out(address, name):
 
 
 @pytest.mark.parametrize("task", ["classification", "regression"])
-def test_a_model_that_is_worse_than_a_constant_warns(address, name, task):
+def test_a_model_that_is_worse_than_a_constant_fails(address, name, task):
     rows = "".join(f"{i % 2},{i % 7}\n" for i in range(400))
     Path("a.csv").write_text("y,user\n" + rows)
     keys = {"job": name, "model": {"kind": "logistic", "task": task}}
     write({"rule": "adam", "lr": 0.01}, **keys)
     assert WORSE not in train()  # although there is nothing to learn
     write({"rule": "adam", "lr": 100}, **keys)
-    for log in train(), train_together(address):
+    on_cluster = run(JOB, f"--address={address}", status=1)[1]
+    for log in train(status=1), on_cluster:
         (line,) = (line for line in log.splitlines() if WORSE in line)
         assert "optimizer.lr" in line
         assert ("0.5)" if task == "regression" else "0.6931)") in line

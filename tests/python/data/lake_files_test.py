@@ -23,7 +23,6 @@ from support.worker_runs import (
     needs_parquet,
     predict,
     run,
-    started,
     train,
     write_job,
     write_part,
@@ -168,7 +167,7 @@ def write_hudi(_):
 @pytest.mark.parametrize(
     "write", [write_deltalake, write_pyiceberg, write_hudi]
 )
-def test_a_table_warns_and_its_recipe_works(write, upload, monkeypatch):
+def test_a_table_is_refused_and_its_recipe_works(write, upload, monkeypatch):
     write(monkeypatch)
     library = write.__name__.removeprefix("write_")
     inner = next(Path("clicks").rglob("*.parquet")).parent
@@ -179,9 +178,10 @@ def test_a_table_warns_and_its_recipe_works(write, upload, monkeypatch):
         local += ["link", "."]
     root = upload("clicks")
     for pattern in [*patterns, *local, *(root + x for x in patterns)]:
-        # Some of these also select files that are not data.
-        with started("--predict", pattern, LOAD) as worker:
-            assert f"package {library}" in worker.communicate()[1]
+        log = run("--predict", pattern, LOAD, status=1)[1]
+        assert f"package {library}" in log
+    write_job({"file": "clicks"})
+    assert f"package {library}" in train(status=1)
 
     page = (SOURCE / "docs/reference/data_details.md").read_text()
     blocks = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
@@ -230,7 +230,7 @@ def test_absent_columns_are_nulls_in_any_format():
     duckdb.sql(
         "copy (from read_parquet('t/*', union_by_name = true)) to 'u.parquet'"
     )
-    write_job(data | {"file": "u.parquet", "test_file": "u.parquet"})
+    write_job(data | {"file": "u.parquet", "absent_columns": "missing"})
     train()
     assert list(predict("u.parquet")) == scores
 

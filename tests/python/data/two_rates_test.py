@@ -8,7 +8,15 @@ import numpy as np
 import pytest
 from support.fault_points import FaultPoints
 from support.processes import finish
-from support.worker_runs import JOB, predict, run, started, train, write_job
+from support.worker_runs import (
+    JOB,
+    predict,
+    run,
+    started,
+    train,
+    write_job,
+    write_test_rows,
+)
 
 import paramo
 
@@ -30,7 +38,8 @@ def users(tmp_path, monkeypatch):
 
 
 def write(name, optimizer=(), **keys):
-    data = {"format": "csv", "file": "a.csv", "test_file": "a.csv"}
+    data = {"format": "csv", "file": "a.csv"}
+    data["test_file"] = write_test_rows("a.csv")
     data |= {"categorical": "*", "global_batch": BATCH}
     job = {"epochs": 1, "workers": WORKERS, "sync": "ssp:1"}
     job["optimizer"] = {"rule": "adam", "lr": RATE} | dict(optimizer)

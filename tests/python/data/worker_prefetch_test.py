@@ -14,7 +14,14 @@ from support.fault_points import FaultPoints
 from support.local_cluster import PatientCluster
 from support.snapshots import cli
 from support.waiting import wait_until
-from support.worker_runs import JOB, finish, run, started, write_job
+from support.worker_runs import (
+    JOB,
+    finish,
+    run,
+    started,
+    write_job,
+    write_test_rows,
+)
 
 import paramo
 
@@ -39,7 +46,8 @@ def write(name, users=USERS, workers=1, **keys):
     """Each user occurs once, in the steps' order, and all but one click."""
     rows = "".join(f"{int(user > 0)},{user}\n" for user in range(users))
     Path("a.csv").write_text("y,user\n" + rows)
-    data = {"format": "csv", "file": "a.csv", "test_file": "a.csv"}
+    data = {"format": "csv", "file": "a.csv"}
+    data["test_file"] = write_test_rows("a.csv")
     data |= {"global_batch": BATCH * workers, "partition": "contiguous"}
     job = {"epochs": 1, "sync": "async", "workers": workers}
     job["prefetch"] = {"staleness": STALENESS}

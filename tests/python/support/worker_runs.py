@@ -37,6 +37,16 @@ def write_job(data: dict[str, Any], **keys: Any) -> None:
     Path("job.yaml").write_text(json.dumps(job | keys))
 
 
+def write_test_rows(file: str) -> str:
+    """Returns a new test file with all but the last row of the text `file`.
+
+    The worker refuses a test file that has exactly the training rows.
+    """
+    lines = Path(file).read_text().splitlines(keepends=True)
+    Path(f"{file}.test").write_text("".join(lines[:-1]))
+    return f"{file}.test"
+
+
 def write_part(path: str, columns: Any, **options: Any) -> None:
     Path(path).parent.mkdir(parents=True, exist_ok=True)
     pq.write_table(pa.table(columns), path, **options)

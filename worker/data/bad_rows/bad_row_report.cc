@@ -157,8 +157,8 @@ absl::StatusOr<std::vector<BlockBadRows>> DecodeBadRows(
 
 std::string DescribeLimit(const BadRowLimit& limit) {
   return absl::StrCat("data.max_bad_rows allows ",
-                      limit.rows > 0 ? absl::StrCat(limit.rows)
-                                     : absl::StrFormat("%g%%", limit.percent));
+                      limit.percent > 0 ? absl::StrFormat("%g%%", limit.percent)
+                                        : absl::StrCat(limit.rows));
 }
 
 absl::StatusOr<BadRowCounts> ReportBadRows(

@@ -106,7 +106,12 @@ absl::Status ExampleLoader::Load(const DataBlock& block, const Visit& visit,
   PARAMO_ASSIGN_OR_RETURN(const BlockRead read,
                           ReadBlock(block, format_, sink));
   bad_rows_.lines = read.lines;
-  separators_.Observe(read.separators);
+  if (guard != nullptr) {
+    absl::Status misread = read.misread;
+    misread.Update(separators_.Observe(read.separators));
+    // A survey would take INVALID_ARGUMENT for a wrong guess of a row's start.
+    if (!misread.ok()) return absl::FailedPreconditionError(misread.message());
+  }
   MergeProfiles(read.types, profiles_);
   if (block.is_test) profiles_.clear();
   input_bytes_ += block.bytes;

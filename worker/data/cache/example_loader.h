@@ -42,9 +42,11 @@ class ExampleLoader {
         forecast_(std::move(forecast)) {}
 
   // Appends the examples of `block` to the store, and visits them in order on
-  // the calling thread. Without a `guard`, any number of rows may be skipped.
-  // Errors: those of ReadBlock, LabelSet, ExampleStore, CacheForecast,
-  //         PhaseProgress, `visit` and `guard`.
+  // the calling thread. Without a `guard`, any number of rows may be skipped,
+  // and the block is not judged again.
+  // Errors: FAILED_PRECONDITION if the block is evidently misread; those of
+  //         ReadBlock, LabelSet, ExampleStore, CacheForecast, PhaseProgress,
+  //         `visit` and `guard`.
   absl::Status Load(const DataBlock& block, const Visit& visit,
                     BadRowGuard* guard = nullptr);
 
@@ -67,7 +69,7 @@ class ExampleLoader {
   std::optional<PhaseProgress> progress_;
   ColumnProfiles profiles_;
   BlockBadRows bad_rows_;
-  SeparatorWarning separators_{format_};
+  SeparatorCheck separators_{format_};
   uint64_t input_bytes_ = 0;  // of the blocks that were loaded
 };
 

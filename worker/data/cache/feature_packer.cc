@@ -5,6 +5,7 @@
 
 #include "common/base/random.h"
 #include "common/features/cell_values.h"
+#include "common/features/list_cells.h"
 #include "common/hash/name_key.h"
 #include "common/text/feature_key.h"
 #include "worker/data/cache/packed_numbers.h"
@@ -117,8 +118,10 @@ char* FeaturePacker::PackColumns(absl::Span<const Feature> features,
   for (uint32_t field = singles_; field < keys_.size(); ++field) {
     const Feature* const first = next;
     while (next != features.end() && next->field == field) ++next;
-    PackList(absl::MakeConstSpan(first, next),
-             cells.empty() ? "" : cells[field], out);
+    // Parsing a list again in every epoch would be slow.
+    const bool as_text = !cells.empty() && !IsListCell(cells[field], format_);
+    PackList(absl::MakeConstSpan(first, next), as_text ? cells[field] : "",
+             out);
   }
   return out;
 }

@@ -31,9 +31,15 @@ struct DataFile {
 absl::StatusOr<std::vector<DataFile>> FindDataFiles(
     const std::string& patterns);
 
-// Returns a warning for each lake table that a folder or glob of `patterns`
-// reaches into. Errors are left to FindDataFiles.
-std::vector<std::string> ReviewDataFiles(const std::string& patterns);
+// Returns the files of `patterns` that are not also files of `test_patterns`,
+// which may be empty.
+// Errors: those of FindDataFiles; INVALID_ARGUMENT if no file remains.
+absl::StatusOr<std::vector<DataFile>> FindTrainingFiles(
+    const std::string& patterns, const std::string& test_patterns);
+
+// Errors: INVALID_ARGUMENT if a folder or glob of `patterns` reaches into a
+//         lake table. Other errors are left to FindDataFiles.
+absl::Status CheckNoLakeTable(const std::string& patterns);
 
 // Errors: FAILED_PRECONDITION unless the two sizes are equal.
 absl::Status CheckFileSize(const std::string& path, uint64_t listed_bytes,

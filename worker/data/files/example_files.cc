@@ -24,6 +24,12 @@ namespace {
 // A block's last row ends behind the block, and finding it takes a few rows.
 constexpr uint64_t kRowMarginBytes = uint64_t{16} << 10;
 
+// The end of a block whose file has not been opened.
+constexpr uint64_t kAllGroups = UINT64_MAX;
+// Such a file is fetched whole up to this size. Its unused columns cost less
+// than waiting first for the footer and then for the used columns.
+constexpr uint64_t kWholeRequestBytesMax = uint64_t{2} << 20;
+
 bool HasRemoteFile(const std::vector<DataFile>& files) {
   return std::ranges::any_of(
       files, [](const DataFile& file) { return file.s3 != nullptr; });
@@ -99,7 +105,20 @@ absl::StatusOr<BlockRead> ReadParquetBlock(const DataBlock& block,
                                            const ExampleFormat& format,
                                            const PieceSink& sink) {
   std::shared_ptr<const ParquetFile> file = block.parquet;
-  if (file == nullptr) {
+  std::optional<BlockPrefetch> prefetch;
+  if (block.end == kAllGroups && block.s3 && block.requests.empty()) {
+    // The block's reader may be fetching the following files.
+    DataBlock own = block;
+    own.s3 = block.s3->Fork();
+    PARAMO_ASSIGN_OR_RETURN(
+        ParquetFile opened,
+        ParquetFile::Open({own.path, own.file_bytes, own.s3}));
+    PARAMO_ASSIGN_OR_RETURN(auto chunks,
+                            opened.ListChunks(format, 0, opened.groups()));
+    own.requests = PlanRequests(std::move(chunks));
+    prefetch.emplace(std::vector<DataBlock>{own});
+    file = std::make_shared<const ParquetFile>(std::move(opened));
+  } else if (file == nullptr) {
     PARAMO_ASSIGN_OR_RETURN(
         ParquetFile opened,
         ParquetFile::Open({block.path, block.file_bytes, block.s3}));
@@ -231,6 +250,12 @@ absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
     const std::string& pattern, const ExampleFormat& format,
     uint64_t target_bytes) {
   PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
+  return DivideIntoBlocks(files, format, target_bytes);
+}
+
+absl::StatusOr<std::vector<DataBlock>> DivideIntoBlocks(
+    const std::vector<DataFile>& files, const ExampleFormat& format,
+    uint64_t target_bytes) {
   using Blocks = std::vector<DataBlock>;
   const auto limit = std::make_shared<ReportLimit>();
   const auto inspect = [&](size_t index) -> absl::StatusOr<Blocks> {
@@ -254,6 +279,22 @@ absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
                                               HasRemoteFile(files), inspect,
                                               accept));
   return all;
+}
+
+std::vector<DataBlock> ListWholeParquetFiles(
+    const std::vector<DataFile>& files) {
+  const auto limit = std::make_shared<ReportLimit>();
+  std::vector<DataBlock> blocks;
+  for (const DataFile& file : files) {
+    DataBlock& block = blocks.emplace_back(
+        DataBlock{file.path, file.bytes, 0, kAllGroups, file.bytes, file.s3});
+    if (file.bytes == 0) {  // as in DivideIntoBlocks
+      block.text = std::make_shared<TextExamples>(file, limit);
+    } else if (file.s3 != nullptr && file.bytes <= kWholeRequestBytesMax) {
+      block.requests = {{0, file.bytes}};
+    }
+  }
+  return blocks;
 }
 
 absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(

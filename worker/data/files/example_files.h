@@ -8,6 +8,7 @@
 #include "absl/status/statusor.h"
 #include "common/features/column_profile.h"
 #include "worker/data/example_piece.h"
+#include "worker/data/files/byte_source.h"
 #include "worker/data/files/file_range.h"
 #include "worker/data/formats/other_separators.h"
 
@@ -53,8 +54,18 @@ absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
     const std::string& pattern, const ExampleFormat& format,
     uint64_t target_bytes);
 
-// The same for test data, which may be Parquet or text whatever `format` says,
-// and may lack the weight column. An empty `pattern` has no blocks.
+absl::StatusOr<std::vector<DataBlock>> DivideIntoBlocks(
+    const std::vector<DataFile>& files, const ExampleFormat& format,
+    uint64_t target_bytes);
+
+// Makes one block of each Parquet file, without opening any. Only the worker
+// that reads a block then fetches the file's footer.
+std::vector<DataBlock> ListWholeParquetFiles(
+    const std::vector<DataFile>& files);
+
+// As ListDataBlocks for test data, which may be Parquet or text whatever
+// `format` says, and may lack the weight column. An empty `pattern` has no
+// blocks.
 absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(
     const std::string& pattern, ExampleFormat format, uint64_t target_bytes);
 
@@ -72,6 +83,9 @@ struct BlockRead {
   ColumnProfiles types = {};  // the traits that a Parquet file declares
   uint64_t lines = 0;         // of text; 0 for Parquet
   ColumnSeparators separators = {};
+  // The reason not to train on these rows, if only all of them together show
+  // that they are misread.
+  absl::Status misread = {};
 };
 
 // Passes the examples of `block` to `sink`; there may be none. `format` is the

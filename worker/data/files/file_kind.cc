@@ -34,6 +34,7 @@ constexpr Signature kSignatures[] = {
     {"\xff\x06", "compressed with Snappy", kRecompress},
     {"\x89LZO", "compressed with LZO", kRecompress},
     {"\x1f\x9d", "compressed with Unix compress", kRecompress},
+    {"\x78\x9c", "compressed with zlib, as Hive's .deflate is", kRecompress},
     {"PAR1\x15", "Parquet",
      "set data.format to parquet, and use no pipe or outer compression"},
     {"Obj\x01", "Avro", kConvert},
@@ -67,6 +68,18 @@ std::optional<ForeignFile> RecognizeText(absl::string_view start) {
   return {{absl::StrCat("JSON or JSON Lines; ", kConvert), false}};
 }
 
+bool IsTextWithHole(absl::string_view start) {
+  const size_t first = start.find('\0');
+  const size_t end = start.rfind('\0') + 1;
+  const std::string rest =
+      absl::StrCat(start.substr(0, first), start.substr(end));
+  const auto is_binary = [](char c) {
+    return absl::ascii_iscntrl(c) && !absl::ascii_isspace(c) && c != '\x01';
+  };
+  return start.find_first_not_of('\0', first) >= end &&
+         absl::StrContains(rest, '\n') && std::ranges::none_of(rest, is_binary);
+}
+
 }  // namespace
 
 bool IsCompressed(absl::string_view start) {
@@ -94,6 +107,9 @@ std::optional<ForeignFile> RecognizeForeignFile(absl::string_view start) {
     }
   }
   if (zeros == 0) return RecognizeText(start);
+  if (IsTextWithHole(start)) {
+    return {{"text with a block of NUL bytes, as a crash leaves", false}};
+  }
   // Wide encodings put a zero beside each ASCII character, but not four.
   const bool dense = zeros > start.size() / 8;
   if (dense && !absl::StrContains(start, absl::string_view("\0\0\0\0", 4))) {

@@ -1,4 +1,4 @@
-// FindDataFiles and ReviewDataFiles of byte_source.h.
+// The functions of byte_source.h that list files.
 #include <glob.h>
 
 #include <algorithm>
@@ -31,7 +31,7 @@ namespace fs = std::filesystem;
 
 using FilesByPath = std::map<std::string, DataFile>;
 using Names = std::vector<std::string>;
-using Warnings = std::set<std::string>;
+using Refusals = std::set<std::string>;
 
 constexpr char kListing[] = "listing the files";
 constexpr uint64_t kFileListBytesMax = uint64_t{256} << 20;
@@ -92,8 +92,8 @@ absl::Status WalkLocalFolder(const PathPattern& pattern,
 }
 
 // A link to a folder may lead into a table. Links to files select those files.
-void NoteLocalTables(const FilesByPath& files, Warnings* warnings) {
-  if (warnings == nullptr) return;
+void NoteLocalTables(const FilesByPath& files, Refusals* refusals) {
+  if (refusals == nullptr) return;
   std::error_code error;
   LakeTableCheck tables("/", [&](const std::string& folder) {
     return ListLocalFolder(absl::StrCat("/", folder), error);
@@ -104,7 +104,7 @@ void NoteLocalTables(const FilesByPath& files, Warnings* warnings) {
   }
   for (const fs::path& folder : folders) {
     tables.Check(fs::canonical(folder, error).relative_path().string() + "/",
-                 *warnings);
+                 *refusals);
   }
 }
 
@@ -123,7 +123,7 @@ std::string LocalPathOf(std::string path) {
 }
 
 // The name of an existing file is never treated as a pattern.
-absl::Status FindLocalFiles(std::string path, Warnings* warnings,
+absl::Status FindLocalFiles(std::string path, Refusals* refusals,
                             FilesByPath& files) {
   const auto walk = [&](const PathPattern& pattern) {
     PhaseProgress progress(kListing, "files");
@@ -134,7 +134,7 @@ absl::Status FindLocalFiles(std::string path, Warnings* warnings,
   if (!fs::exists(path, error)) path = LocalPathOf(path);
   if (fs::is_directory(path, error)) {
     PARAMO_RETURN_IF_ERROR(walk(PathPattern::Folder(path)));
-    NoteLocalTables(files, warnings);
+    NoteLocalTables(files, refusals);
     return absl::OkStatus();
   }
   if (fs::exists(path, error)) return AddLocalFile(path, files);
@@ -148,7 +148,7 @@ absl::Status FindLocalFiles(std::string path, Warnings* warnings,
     if (glob.empty()) continue;
     PARAMO_RETURN_IF_ERROR(walk(PathPattern::Parse(glob)));
   }
-  NoteLocalTables(files, warnings);
+  NoteLocalTables(files, refusals);
   // Without a match, opening the path says what is wrong.
   if (!files.empty()) return absl::OkStatus();
   return ExplainNoMatch(AddLocalFile(path, files), path);
@@ -175,7 +175,7 @@ Names ProbeS3Folder(S3Client& client, const std::string& folder) {
 }
 
 absl::Status AddS3Matches(const S3Location& at, const PathPattern& pattern,
-                          Warnings* warnings, FilesByPath& files) {
+                          Refusals* refusals, FilesByPath& files) {
   const std::string prefix = pattern.Prefix();
   PhaseProgress progress(kListing, "files");
   const auto advance = [&](size_t count) { return progress.Advance(count); };
@@ -187,8 +187,8 @@ absl::Status AddS3Matches(const S3Location& at, const PathPattern& pattern,
   });
   for (const BlobInfo& object : objects) {
     if (!pattern.Selects(object.key)) continue;
-    if (warnings != nullptr) {
-      tables.Check(object.key, *warnings);
+    if (refusals != nullptr) {
+      tables.Check(object.key, *refusals);
     }
     const std::string url = at.origin + object.key;
     files[url] = {url, object.bytes, at.reader};
@@ -210,7 +210,7 @@ absl::StatusOr<std::optional<DataFile>> FindS3Object(const S3Location& at) {
   return std::nullopt;
 }
 
-absl::Status FindS3Files(const S3Location& at, Warnings* warnings,
+absl::Status FindS3Files(const S3Location& at, Refusals* refusals,
                          FilesByPath& files) {
   const std::string url = at.origin + at.key;
   PARAMO_ASSIGN_OR_RETURN(const auto object, FindS3Object(at));
@@ -222,12 +222,12 @@ absl::Status FindS3Files(const S3Location& at, Warnings* warnings,
     PARAMO_ASSIGN_OR_RETURN(const Names globs, ExpandBraces(at.key));
     for (const std::string& glob : globs) {
       PARAMO_RETURN_IF_ERROR(
-          AddS3Matches(at, PathPattern::Parse(glob), warnings, files));
+          AddS3Matches(at, PathPattern::Parse(glob), refusals, files));
     }
   }
   if (files.empty()) {
     PARAMO_RETURN_IF_ERROR(
-        AddS3Matches(at, PathPattern::Folder(at.key), warnings, files));
+        AddS3Matches(at, PathPattern::Folder(at.key), refusals, files));
   }
   if (!files.empty()) return absl::OkStatus();
   return ExplainNoMatch(
@@ -235,11 +235,19 @@ absl::Status FindS3Files(const S3Location& at, Warnings* warnings,
       at.key);
 }
 
+// The same for all paths of one file, also through links.
+std::string ResolvedNameOf(const DataFile& file) {
+  if (file.s3 != nullptr) return file.path;
+  std::error_code error;
+  const fs::path resolved = fs::canonical(file.path, error);
+  return error ? file.path : resolved.string();  // a pipe has no such name
+}
+
 // Collects the files of several patterns.
 class Listing {
  public:
-  // Only a listing that has `warnings` spends requests on finding them.
-  explicit Listing(Warnings* warnings = nullptr) : warnings_(warnings) {}
+  // Only a listing that has `refusals` spends requests on finding them.
+  explicit Listing(Refusals* refusals = nullptr) : refusals_(refusals) {}
 
   absl::Status AddLines(const std::string& patterns) {
     const Names lines = absl::StrSplit(patterns, '\n');
@@ -336,15 +344,15 @@ class Listing {
     FilesByPath matches;
     if (IsS3Url(pattern)) {
       PARAMO_ASSIGN_OR_RETURN(const S3Location at, buckets_.Locate(pattern));
-      PARAMO_RETURN_IF_ERROR(FindS3Files(at, warnings_, matches));
+      PARAMO_RETURN_IF_ERROR(FindS3Files(at, refusals_, matches));
     } else {
-      PARAMO_RETURN_IF_ERROR(FindLocalFiles(pattern, warnings_, matches));
+      PARAMO_RETURN_IF_ERROR(FindLocalFiles(pattern, refusals_, matches));
     }
     if (!matches.empty()) return matches;
     return absl::NotFoundError(pattern + ": the folder has no data files");
   }
 
-  Warnings* const warnings_;
+  Refusals* const refusals_;
   S3Buckets buckets_;
   std::set<std::string> seen_;
   std::vector<DataFile> files_;
@@ -359,10 +367,29 @@ absl::StatusOr<std::vector<DataFile>> FindDataFiles(
   return listing.Take();
 }
 
-std::vector<std::string> ReviewDataFiles(const std::string& patterns) {
-  Warnings warnings;
-  Listing(&warnings).AddLines(patterns).IgnoreError();
-  return {warnings.begin(), warnings.end()};
+absl::StatusOr<std::vector<DataFile>> FindTrainingFiles(
+    const std::string& patterns, const std::string& test_patterns) {
+  PARAMO_ASSIGN_OR_RETURN(auto files, FindDataFiles(patterns));
+  if (test_patterns.empty()) return files;
+  PARAMO_ASSIGN_OR_RETURN(const auto tests, FindDataFiles(test_patterns));
+  std::set<std::string> test_names;
+  for (const DataFile& file : tests) test_names.insert(ResolvedNameOf(file));
+  std::erase_if(files, [&](const DataFile& file) {
+    return test_names.contains(ResolvedNameOf(file));
+  });
+  if (!files.empty()) return files;
+  return absl::InvalidArgumentError(
+      "data.test_file names all files of data.file, and test files are never "
+      "trained; name other files, or remove data.test_file to hold out one row "
+      "in 20");
+}
+
+absl::Status CheckNoLakeTable(const std::string& patterns) {
+  if (patterns.empty()) return absl::OkStatus();
+  Refusals refusals;
+  Listing(&refusals).AddLines(patterns).IgnoreError();
+  return refusals.empty() ? absl::OkStatus()
+                          : absl::InvalidArgumentError(*refusals.begin());
 }
 
 }  // namespace paramo

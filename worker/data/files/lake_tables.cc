@@ -31,24 +31,24 @@ constexpr struct {
 }  // namespace
 
 void LakeTableCheck::Check(const std::string& path,
-                           std::set<std::string>& warnings) {
+                           std::set<std::string>& refusals) {
   size_t size = 0;
   do {
     const auto [folder, added] = checked_.insert(path.substr(0, size));
-    if (added) CheckFolder(*folder, warnings);
+    if (added) CheckFolder(*folder, refusals);
     size = path.find('/', size) + 1;
   } while (size > 0);
 }
 
 void LakeTableCheck::CheckFolder(const std::string& folder,
-                                 std::set<std::string>& warnings) const {
+                                 std::set<std::string>& refusals) const {
   for (const auto& format : kLakeFormats) {
     const auto names = list_(folder + format.log);
     if (std::ranges::none_of(names, format.in_log)) continue;
-    warnings.insert(absl::StrCat(
+    refusals.insert(absl::StrCat(
         origin_, folder, " is ", format.name,
-        " table. The worker ignores its log, so it also reads any deleted and "
-        "replaced rows; list the live files with the Python package ",
+        " table, whose folder also holds deleted and replaced rows; list the "
+        "live files with the Python package ",
         format.library,
         " and give that list as \"@live.txt\" (docs/train/data.md, \"Lake "
         "tables\")"));

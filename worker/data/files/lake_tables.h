@@ -23,12 +23,12 @@ class LakeTableCheck {
       : origin_(std::move(origin)), list_(std::move(list)) {}
 
   // `path` starts at the root of the file system or bucket, without a slash.
-  // Adds a warning for each new folder above it that is a table.
-  void Check(const std::string& path, std::set<std::string>& warnings);
+  // Adds a refusal for each new folder above it that is a table.
+  void Check(const std::string& path, std::set<std::string>& refusals);
 
  private:
   void CheckFolder(const std::string& folder,
-                   std::set<std::string>& warnings) const;
+                   std::set<std::string>& refusals) const;
 
   const std::string origin_;
   const List list_;

@@ -4,6 +4,7 @@
 #include <map>
 #include <string>
 
+#include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "worker/data/split/row_overlap.h"
 #include "worker/data/split/training_summary.h"
@@ -117,11 +118,16 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
         LogWarning("%s has the same rows as %s, so they are trained twice",
                    path, first_copy->second);
       }
-    } else if (training.contains(file)) {
+    } else if (training.contains(file) && !format.spares_test_files()) {
       LogWarning(
           "%s is both training and test data%s, which inflates the held-out "
           "figures",
           path, training[file] == path ? "" : " (as " + training[file] + ")");
+    } else if (training.contains(file)) {
+      run.refusal.Update(absl::InvalidArgumentError(absl::StrCat(
+          "the test file ", path, " has the same rows as ", training[file],
+          ", and test data is never trained; leave that copy out of "
+          "data.file")));
     } else if (repeated) {
       LogWarning(
           "an earlier run trained on the test file %s, which inflates the "

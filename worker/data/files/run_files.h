@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <vector>
 
+#include "absl/status/status.h"
 #include "absl/types/span.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/split/row_hashes.h"
@@ -23,10 +24,12 @@ struct RunFiles {
   // For the TrainingSummary after this run.
   std::vector<uint64_t> files;
   DistinctHashes sample;
+  absl::Status refusal;  // why the run must not train on these files
 };
 
-// The blocks from `train_blocks` on are test data; logs those that are or were
-// trained on. `distinct` says whether most rows differ from each other.
+// The blocks from `train_blocks` on are test data; logs those that were trained
+// on, and refuses copies of training files. `distinct` says whether most rows
+// differ from each other.
 RunFiles IdentifyFiles(const ExampleFormat& format,
                        absl::Span<const DataBlock> blocks, size_t train_blocks,
                        absl::Span<const BlockRows> rows, bool distinct);

@@ -12,7 +12,7 @@ enum class BadCause {
   kNumber,
   kLabel,
   kWeight,
-  kFeature,   // of LIBSVM: no INDEX:VALUE, or an index that occurs twice
+  kFeature,   // a malformed list; in LIBSVM, no INDEX:VALUE or an index twice
   kEncoding,  // bytes of a text file that are not UTF-8
   kCount
 };

@@ -11,6 +11,7 @@
 #include "common/features/cell_values.h"
 #include "common/features/column_profile.h"
 #include "common/features/date_cells.h"
+#include "common/features/list_cells.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "worker/data/formats/csv_row.h"
@@ -24,6 +25,17 @@
 
 namespace paramo {
 namespace {
+
+constexpr char kSwallowedRows[] =
+    "a quote joins this line with later lines that look like rows; set "
+    "`data.quote: none` if quotes are ordinary text, or `data.quote: '\"'` if "
+    "these lines are one value";
+
+// The numbers that a row of totals adds up: the numeric fields, and then the
+// label of a regression.
+size_t CountSummedColumns(const ExampleFormat& format) {
+  return format.numeric.size() + (format.regression && format.needs_label);
+}
 
 bool IsEmpty(absl::string_view cell) { return cell.empty(); }
 
@@ -81,7 +93,7 @@ class RowParser final : public LinesParser {
   }
 
   void Review(RowCounts& counts) override {
-    const size_t fields = format_.numeric.size();
+    const size_t fields = summed_columns_;
     for (size_t row = 0; const auto& [line, sign] : signs_) {
       if (checks_.totals.Observe(
               sign, {numbers_.data() + fields * row++, fields}, line)) {
@@ -101,7 +113,7 @@ class RowParser final : public LinesParser {
     row_.KeepCellsIn(unquoted_);
     if (ShouldSkip()) return absl::OkStatus();
     if (Problem bad = ParseRow(lines)) {
-      numbers_.resize(signs_.size() * format_.numeric.size());
+      numbers_.resize(signs_.size() * summed_columns_);
       if (layout_.id && row_.cells().size() == layout_.names.size()) {
         bad->id = std::string(Cell(*layout_.id));
       }
@@ -118,6 +130,10 @@ class RowParser final : public LinesParser {
   // Only the first line is bad. The lines that its quote took in are rows.
   absl::Status RejectQuotes(Outcome outcome) {
     line_ = row_line_;
+    if (outcome == Outcome::kSwallowsRows) {
+      return parsed_->Reject(row_line_, {BadCause::kQuotes, kSwallowedRows},
+                             format_);
+    }
     std::string problem =
         absl::StrCat(outcome == Outcome::kTextAfterQuote
                          ? "text follows a closing quote"
@@ -220,15 +236,19 @@ class RowParser final : public LinesParser {
     const size_t singles = numeric + format_.categorical.size();
     const int version = format_.key_version;
     const absl::string_view* const cells = SelectCells();
-    numbers_.resize(numbers_.size() + numeric);
-    float* const numbers = numbers_.data() + numbers_.size() - numeric;
+    numbers_.resize(numbers_.size() + summed_columns_);
+    float* const numbers = numbers_.data() + numbers_.size() - summed_columns_;
+    if (summed_columns_ > numeric &&
+        !ParseNumber(example_.label, DateOrder::kUnknown, numbers[numeric])) {
+      numbers[numeric] = 0;
+    }
     example_.features.resize(singles);
     Feature* out = example_.features.data();
     uint32_t field = 0;
     for (; field < numeric; ++field) {
       if (ParseNumber(cells[field], date_orders_[field], numbers[field])) {
         *out++ = {keys[field], numbers[field], field};
-      } else if (IsMissingValue(cells[field])) {
+      } else if (IsMissingNumber(cells[field])) {
         numbers[field] = 0;
       } else {
         return BadRow{BadCause::kNumber, ExplainNumber(field, cells[field])};
@@ -238,7 +258,9 @@ class RowParser final : public LinesParser {
       *out++ = {CategoryKey(keys[field], cells[field], version), 1, field};
     }
     example_.features.resize(out - example_.features.data());
-    for (; field < keys.size(); ++field) AddItems(field, cells[field]);
+    for (; field < keys.size(); ++field) {
+      if (Problem bad = AddItems(field, cells[field])) return bad;
+    }
     return std::nullopt;
   }
 
@@ -251,12 +273,18 @@ class RowParser final : public LinesParser {
     return example_.cells.data();
   }
 
-  void AddItems(uint32_t field, absl::string_view cell) {
-    if (IsBracketed(cell)) Count(Oddity::kListSyntax);
+  Problem AddItems(uint32_t field, absl::string_view cell) {
+    if (!format_.reads_lists() && IsBracketed(cell)) Count(Oddity::kListSyntax);
     const size_t column =
         field - format_.numeric.size() - format_.categorical.size();
-    parsed_->counts.separators[column].Observe(cell, format_.separator);
-    AppendItems(cell, keys_[field], field, format_, example_.features);
+    parsed_->counts.separators[column].Observe(cell, format_);
+    if (AppendItems(cell, keys_[field], field, format_, example_.features)) {
+      return std::nullopt;
+    }
+    return BadRow{
+        BadCause::kFeature,
+        absl::StrCat(Quoted(cell), " in column ",
+                     Quoted(format_.multi_valued[column]), kMalformedList)};
   }
 
   bool ParseNumber(absl::string_view cell, DateOrder order,
@@ -288,6 +316,7 @@ class RowParser final : public LinesParser {
   ColumnChecks& checks_;                   // used by Review only
   const LabelCheck labels_;
   const std::vector<DateOrder> date_orders_;  // by numeric field
+  const size_t summed_columns_ = CountSummedColumns(format_);
 
   // The current row.
   CsvSplitter splitter_;
@@ -300,7 +329,7 @@ class RowParser final : public LinesParser {
   ParsedLines* parsed_ = nullptr;
   std::string unquoted_;  // the cells of the rows that have quotes
   std::vector<std::pair<size_t, TotalRows::Sign>> signs_;  // with their lines
-  std::vector<float> numbers_;  // [examples, numeric fields]
+  std::vector<float> numbers_;  // [examples, summed columns]
   GroupedNumbers grouped_{0};
 };
 
@@ -308,7 +337,7 @@ absl::Status ParseCsvRows(LineReader& reader, TextLines head,
                           const ExampleFormat& format, const CsvLayout& layout,
                           const PieceSink& sink, RowCounts& counts) {
   const std::vector<uint64_t> keys = ComputeColumnKeys(format);
-  ColumnChecks checks = {TotalRows(format.numeric.size()),
+  ColumnChecks checks = {TotalRows(CountSummedColumns(format)),
                          GroupedNumbers(format.numeric.size())};
   const auto make_parser = [&] {
     return std::make_unique<RowParser>(reader, format, layout, keys, checks);
@@ -318,7 +347,20 @@ absl::Status ParseCsvRows(LineReader& reader, TextLines head,
   if (const size_t line = checks.totals.FindFinalTotal(); line != 0) {
     counts.Add(Oddity::kTotalRow, reader, line);
   }
+  if (const size_t line = checks.totals.FindCertainTotal(!reader.ends_early());
+      line != 0) {
+    counts.misread = reader.ErrorAt(
+        line, "the row holds the totals of the rows above it; remove it");
+  }
+  if (format.stated.decimal) return absl::OkStatus();
   const auto [cells, first_line] = checks.grouped.Count();
+  if (cells > 0) {
+    counts.misread.Update(reader.ErrorAt(
+        first_line,
+        "all points of a numeric column may separate thousands, as in 1.400; "
+        "save the file without thousands separators, or set `data.decimal: "
+        "point` if they are decimal marks"));
+  }
   counts.Add(Oddity::kGroupedNumber, reader, first_line, cells);
   return absl::OkStatus();
 }

@@ -1,5 +1,8 @@
 #include "worker/data/formats/csv_splitter.h"
 
+#include <algorithm>
+#include <utility>
+
 #include "common/base/limits.h"
 #include "common/base/status.h"
 
@@ -17,12 +20,15 @@ CsvSplitter::CsvSplitter(const LineReader& reader, const ExampleFormat& format,
     : reader_(reader),
       layout_(layout),
       skips_bad_rows_(format.max_bad_rows.allows_any()),
+      trusts_quotes_(format.stated.quote),
       row_(format.quote, format.escape) {}
 
 absl::StatusOr<CsvSplitter::Outcome> CsvSplitter::Split(const TextLines& lines,
                                                         size_t& line) {
   CsvRow::State state = row_.Split(lines.line(line), layout_.delimiter);
   size_t row_lines = 1;
+  filled_lines_ = row_like_lines_ = 0;
+  if (state == CsvRow::State::kOpenQuote) CountLine(lines.line(line));
   for (; MayContinue(state, row_lines); ++row_lines) {
     if (line + 1 == lines.end()) {
       if (!lines.last) return Outcome::kNeedsLines;
@@ -30,6 +36,7 @@ absl::StatusOr<CsvSplitter::Outcome> CsvSplitter::Split(const TextLines& lines,
       break;
     }
     state = row_.Continue(lines.line(++line));
+    CountLine(lines.line(line));
   }
   return Judge(state, row_lines);
 }
@@ -44,6 +51,7 @@ absl::StatusOr<CsvSplitter::Outcome> CsvSplitter::LookBehindRange(
     PARAMO_ASSIGN_OR_RETURN(const bool more, rest.Next(line));
     if (!more) break;
     state = row_.Continue(line);
+    CountLine(line);
   }
   const Outcome outcome = Judge(state, row_lines);
   return outcome == Outcome::kComplete ? Outcome::kCut : outcome;
@@ -55,6 +63,26 @@ bool CsvSplitter::MayContinue(CsvRow::State state, size_t row_lines) const {
          (!skips_bad_rows_ || row_lines < kTolerantRowLinesMax);
 }
 
+void CsvSplitter::CountLine(absl::string_view line) {
+  if (line.empty()) return;
+  ++filled_lines_;
+  row_like_lines_ += std::cmp_equal(
+      std::ranges::count(line, layout_.delimiter) + 1, layout_.names.size());
+}
+
+// Prose has commas, so a few lines of it may have the right number by chance.
+bool CsvSplitter::HasSwallowedRows() const {
+  constexpr size_t kDelimitersMin = 4;
+  const size_t delimiters = layout_.names.size() - 1;
+  if (trusts_quotes_ || row_like_lines_ < 2 || delimiters == 0 ||
+      10 * row_like_lines_ < 9 * filled_lines_) {
+    return false;
+  }
+  return layout_.delimiter == '\t' ||
+         (row_like_lines_ >= 3 &&
+          (row_like_lines_ - 1) * delimiters >= kDelimitersMin);
+}
+
 CsvSplitter::Outcome CsvSplitter::Judge(CsvRow::State state,
                                         size_t row_lines) const {
   if (state == CsvRow::State::kOpenQuote) return Outcome::kUnclosedQuote;
@@ -64,6 +92,7 @@ CsvSplitter::Outcome CsvSplitter::Judge(CsvRow::State state,
       !(is_complete && row_.cells().size() == layout_.names.size())) {
     return Outcome::kUnclosedQuote;
   }
+  if (is_complete && HasSwallowedRows()) return Outcome::kSwallowsRows;
   return is_complete ? Outcome::kComplete : Outcome::kTextAfterQuote;
 }
 

@@ -23,6 +23,7 @@ class CsvSplitter {
     kCut,         // the row ends behind the reader's range
     kTextAfterQuote,
     kUnclosedQuote,
+    kSwallowsRows,  // the lines of a quoted value look like rows
   };
 
   CsvSplitter(const LineReader& reader, const ExampleFormat& format,
@@ -38,12 +39,20 @@ class CsvSplitter {
  private:
   absl::StatusOr<Outcome> LookBehindRange(size_t row_lines);
   bool MayContinue(CsvRow::State state, size_t row_lines) const;
+  void CountLine(absl::string_view line);
+  bool HasSwallowedRows() const;
   Outcome Judge(CsvRow::State state, size_t row_lines) const;
 
   const LineReader& reader_;
   const CsvLayout& layout_;
   const bool skips_bad_rows_;
+  const bool trusts_quotes_;
   CsvRow row_;
+
+  // Of a row of several lines: those that are not blank, and those of them
+  // that have a delimiter for each column.
+  size_t filled_lines_ = 0;
+  size_t row_like_lines_ = 0;
 };
 
 }  // namespace paramo

@@ -9,6 +9,7 @@
 #include "absl/strings/str_format.h"
 #include "common/base/log.h"
 #include "common/features/column_profile.h"
+#include "common/features/list_cells.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 
@@ -31,13 +32,49 @@ std::string QuoteForYaml(char c) {
                                 : absl::StrFormat(R"("\x%02x")", c);
 }
 
+// A whole number does not count, because age:25 is a usual category.
+bool EndsWithWeight(absl::string_view cell) {
+  size_t at = cell.find_last_not_of("]})'\"");
+  for (const char mark : {'.', ':'}) {
+    const size_t before = cell.find_last_not_of("0123456789", at);
+    if (before == absl::string_view::npos || before == 0 || before == at ||
+        cell[before] != mark) {
+      return false;
+    }
+    at = before - 1;
+  }
+  return true;
+}
+
+std::string ExplainOtherSeparator(const SeparatorCounts& counts, size_t other,
+                                  const std::string& separator) {
+  const std::string text = QuoteForYaml(SeparatorCounts::kCandidates[other]);
+  return absl::StrFormat(
+      "of %d cells, %d have the separator %s and %d have %s, so a whole cell "
+      "would be one category. If %s separates the items, set `data.separator: "
+      "%s`",
+      counts.cells, counts.split, Quoted(separator),
+      counts.with_candidate[other], text, text, text);
+}
+
+std::string ExplainWeights(const SeparatorCounts& counts) {
+  return absl::StrFormat(
+      "%d of its %d cells have items with weights, such as 17:0.5, and each "
+      "weight would make a new category. Remove the weights, or use the format "
+      "libsvm; if the numbers belong to the names, replace the colon",
+      counts.weighted, counts.values);
+}
+
 }  // namespace
 
 void SeparatorCounts::Observe(absl::string_view cell,
-                              absl::string_view separator, uint64_t times) {
-  if (IsMissingValue(cell) || IsBracketed(cell)) return;
+                              const ExampleFormat& format, uint64_t times) {
+  if (IsMissingValue(cell)) return;
+  values += times;
+  if (EndsWithWeight(cell)) weighted += times;
+  if (IsBracketed(cell) || IsListCell(cell, format)) return;
   cells += times;
-  if (absl::StrContains(cell, separator)) {
+  if (absl::StrContains(cell, format.separator)) {
     split += times;
     return;
   }
@@ -48,6 +85,8 @@ void SeparatorCounts::Observe(absl::string_view cell,
 }
 
 void SeparatorCounts::Add(const SeparatorCounts& other) {
+  values += other.values;
+  weighted += other.weighted;
   cells += other.cells;
   split += other.split;
   for (size_t i = 0; i < with_candidate.size(); ++i) {
@@ -60,22 +99,30 @@ void AddSeparators(const ColumnSeparators& part, ColumnSeparators& sum) {
   for (size_t c = 0; c < part.size(); ++c) sum[c].Add(part[c]);
 }
 
-void SeparatorWarning::Observe(const ColumnSeparators& block) {
+absl::Status SeparatorCheck::Observe(const ColumnSeparators& block) {
   AddSeparators(block, sum_);
   for (size_t c = 0; c < sum_.size(); ++c) {
     const SeparatorCounts& counts = sum_[c];
     const std::optional<size_t> other = FindOtherSeparator(counts);
-    if (has_warned_[c] || !other.has_value()) continue;
+    const bool has_weights =
+        counts.weighted >= 10 && 2 * counts.weighted > counts.values;
+    if (!has_weights && !other.has_value()) continue;
+    const std::string problem = absl::StrFormat(
+        "column %s is multi-valued, but %s", Quoted(format_.multi_valued[c]),
+        has_weights ? ExplainWeights(counts)
+                    : ExplainOtherSeparator(counts, *other, format_.separator));
+    // An older model may have learned such items, and no setting allows them.
+    if (format_.needs_label && has_weights && format_.reads_lists()) {
+      return absl::InvalidArgumentError(problem);
+    }
+    if (format_.needs_label && !has_weights && !format_.stated.separator) {
+      return absl::InvalidArgumentError(
+          problem + ", and otherwise `data.separator: \"|\"`");
+    }
+    if (!has_warned_[c]) LogWarning("%s", problem);
     has_warned_[c] = true;
-    const std::string text = QuoteForYaml(SeparatorCounts::kCandidates[*other]);
-    LogWarning(
-        "column %s is multi-valued, but of %d cells, %d have the separator %s "
-        "and %d have %s, so a whole cell is read as one category. If %s "
-        "separates the items, set `data.separator: %s`",
-        Quoted(format_.multi_valued[c]), counts.cells, counts.split,
-        Quoted(format_.separator), counts.with_candidate[*other], text, text,
-        text);
   }
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

@@ -1,11 +1,13 @@
 // Recognizes multi-valued columns whose cells use another separator than
-// data.separator, so that each cell is read as one category.
+// data.separator, so that each cell is read as one category, or whose items
+// have weights, so that each weight makes a new category.
 #pragma once
 
 #include <array>
 #include <cstdint>
 #include <vector>
 
+#include "absl/status/status.h"
 #include "absl/strings/string_view.h"
 #include "common/features/example.h"
 
@@ -17,12 +19,14 @@ struct SeparatorCounts {
   static constexpr absl::string_view kCandidates = "^|;,\t\x01\x02#/ ";
 
   // Counts `cell`, which has no padding, `times` times.
-  void Observe(absl::string_view cell, absl::string_view separator,
+  void Observe(absl::string_view cell, const ExampleFormat& format,
                uint64_t times = 1);
   void Add(const SeparatorCounts& other);
 
-  uint64_t cells = 0;  // that have a value and no brackets
-  uint64_t split = 0;  // the cells with data.separator
+  uint64_t values = 0;    // the cells that are not missing
+  uint64_t weighted = 0;  // those whose last item ends as 17:0.5 does
+  uint64_t cells = 0;     // that have a value and are no list
+  uint64_t split = 0;     // the cells with data.separator
   // The other cells that have each of kCandidates.
   std::array<uint64_t, kCandidates.size()> with_candidate = {};
 };
@@ -31,14 +35,17 @@ struct SeparatorCounts {
 using ColumnSeparators = std::vector<SeparatorCounts>;
 void AddSeparators(const ColumnSeparators& part, ColumnSeparators& sum);
 
-// Warns once for each column. Borrows the format. Threads: one at a time.
-class SeparatorWarning {
+// Judges the sum of the counts of all blocks so far. Borrows the format.
+// Threads: one at a time.
+class SeparatorCheck {
  public:
-  explicit SeparatorWarning(const ExampleFormat& format)
+  explicit SeparatorCheck(const ExampleFormat& format)
       : format_(format), has_warned_(format.multi_valued.size()) {}
 
-  // Takes the counts of each block, and judges their sum.
-  void Observe(const ColumnSeparators& block);
+  // Training refuses a misread column. If the job states its separator, and in
+  // prediction, whose few rows are weak evidence, each column warns once.
+  // Errors: INVALID_ARGUMENT
+  absl::Status Observe(const ColumnSeparators& block);
 
  private:
   const ExampleFormat& format_;

@@ -13,6 +13,7 @@
 #include "common/cuda/module.h"
 #include "common/features/cell_values.h"
 #include "common/features/date_cells.h"
+#include "common/features/list_cells.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "worker/data/files/folder_columns.h"
@@ -166,7 +167,8 @@ class ParquetFile::RowBuilder final : public Position {
     DateOrder date_order = DateOrder::kUnknown;
     ParquetValues constant;  // of a partition or an absent column
     const ParquetValues* values = nullptr;
-    // By code. A number is NaN if missing, and infinite if malformed.
+    // By code. A number is NaN if missing, and infinite if malformed, as
+    // is the text of a malformed list.
     std::vector<double> numbers;
     std::vector<uint64_t> keys;
     // For kCategories: items[first_item[code]] up to that of the next code.
@@ -314,7 +316,9 @@ class ParquetFile::RowBuilder final : public Position {
       } else if (column.role == kCategories) {
         const absl::string_view cell = StripPadding(text);
         if (column.values->offsets.empty()) {
-          AppendItems(cell, column.key, field, format_, column.items, literal);
+          const bool is_valid = AppendItems(cell, column.key, field, format_,
+                                            column.items, literal);
+          column.numbers.push_back(is_valid ? 0 : INFINITY);
         } else if (!IsMissingCell(cell, literal)) {
           column.items.push_back(
               {CellKey(column.key, cell, version, literal), 1, field});
@@ -323,7 +327,7 @@ class ParquetFile::RowBuilder final : public Position {
       } else if (column.role == kNumeric || column.role == kWeight) {
         const absl::string_view cell = StripPadding(text);
         float number = 0;
-        column.numbers.push_back(IsMissingValue(cell) ? NAN
+        column.numbers.push_back(IsMissingNumber(cell) ? NAN
                                  : ParseNumberCell(cell,
                                                    /*decimal_comma=*/false,
                                                    number, column.date_order)
@@ -347,8 +351,7 @@ class ParquetFile::RowBuilder final : public Position {
     SeparatorCounts& counts = separators_[field - format_.numeric.size() -
                                           format_.categorical.size()];
     for (size_t code = 0; code < uses.size(); ++code) {
-      counts.Observe(StripPadding(values.texts[code]), format_.separator,
-                     uses[code]);
+      counts.Observe(StripPadding(values.texts[code]), format_, uses[code]);
     }
   }
 
@@ -384,7 +387,8 @@ class ParquetFile::RowBuilder final : public Position {
         return true;
       case kCategories:
         AddCategories(field, row, example.features);
-        return true;
+        return !values.offsets.empty() ||
+               column.numbers[values.codes[row]] == 0;
       case kLabel:
         example.label = StripPadding(values.texts[values.codes[row]]);
         return !LacksLabel(column, example) && labels_.Accepts(example.label);
@@ -433,13 +437,18 @@ class ParquetFile::RowBuilder final : public Position {
                                     ? "the label is missing" + where
                                     : labels_.Explain(example.label)};
     }
+    if (column.role == kCategories) {
+      return {BadCause::kFeature,
+              Quoted(FirstText(values, row)) + where + kMalformedList};
+    }
     if (std::isnan(NumberAt(column, row))) {
       return {BadCause::kWeight, "the weight is missing" + where};
     }
     const bool text = values.numbers.empty();
     const absl::string_view cell = text ? values.texts[values.codes[row]] : "";
     const std::string subject =
-        (text ? Quoted(cell) : absl::StrCat(values.numbers[row])) + where;
+        Quoted(text ? std::string(cell) : absl::StrCat(values.numbers[row])) +
+        where;
     if (column.role == kWeight) {
       return {BadCause::kWeight,
               subject + " is not a finite weight of at least 0"};
@@ -492,6 +501,8 @@ absl::StatusOr<ParquetFile> ParquetFile::Open(const DataFile& file) {
   opened.partition_values_ = AddFolderColumns(file.path, columns);
   return opened;
 }
+
+uint64_t ParquetFile::groups() const { return footer_->group_rows().size(); }
 
 absl::StatusOr<std::vector<uint64_t>> ParquetFile::GroupBytes(
     const ExampleFormat& format) const {

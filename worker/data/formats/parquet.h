@@ -28,6 +28,8 @@ class ParquetFile {
   // The file's columns, then one for each folder NAME=VALUE in its path.
   const std::vector<std::string>& columns() const { return columns_; }
 
+  uint64_t groups() const;
+
   // Returns the bytes that Read takes for each row group.
   // Errors: INVALID_ARGUMENT if a column is missing or has an unsuitable type.
   absl::StatusOr<std::vector<uint64_t>> GroupBytes(

@@ -23,8 +23,8 @@ constexpr struct {
      ". If these are rows of their own, set `data.quote: none`, or "
      "`data.escape: '\\'` for backslash escapes"},
     {"rows with a multi-valued cell in brackets",
-     ". The brackets become part of the values; write a|b, or use Parquet "
-     "lists"},
+     ". This model keeps the brackets as part of the values; a new model reads "
+     "such cells as lists"},
     {"rows that look like totals and are read as examples",
      ". Remove the total rows of a spreadsheet"},
     {"numbers such as 1.400 that are read with a decimal point",

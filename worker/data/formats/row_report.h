@@ -54,6 +54,7 @@ struct RowCounts {
 
   std::array<Entry, static_cast<size_t>(Oddity::kCount)> entries;
   ColumnSeparators separators;
+  absl::Status misread;  // for BlockRead; set after the last Append
 };
 
 // Limits the number of files that log each oddity, because a data set may have

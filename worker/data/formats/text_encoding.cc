@@ -10,8 +10,8 @@ std::optional<BadRow> CheckLineEncoding(absl::string_view line) {
   if (bad == absl::string_view::npos) return std::nullopt;
   return BadRow{
       BadCause::kEncoding,
-      absl::StrCat("the text is not UTF-8 at `", Readable(line.substr(bad), 12),
-                   "`; convert the file with `iconv -f cp1252 -t utf-8` if it "
+      absl::StrCat("the text is not UTF-8 at ", Quoted(line.substr(bad), 12),
+                   "; convert the file with `iconv -f cp1252 -t utf-8` if it "
                    "is Western European, or else name its own code page, such "
                    "as cp1251 for Cyrillic")};
 }

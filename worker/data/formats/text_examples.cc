@@ -119,6 +119,7 @@ absl::StatusOr<BlockRead> TextExamples::Read(uint64_t begin, uint64_t end,
   read.bytes_read = reader.bytes_read();
   read.lines = reader.line();
   read.separators = std::move(counts.separators);
+  read.misread = std::move(counts.misread);
   return read;
 }
 

@@ -29,11 +29,18 @@ class TotalRows {
   // empty cell and the sum of a column. Returns 0 otherwise.
   size_t FindFinalTotal() const { return suspect_line_; }
 
+  // Returns the line of a row that is a total beyond doubt, or 0. A word alone
+  // may be a category, unless only the last row of the file has one.
+  size_t FindCertainTotal(bool is_end_of_file) const;
+
  private:
   // By field.
   std::vector<double> sums_;
   std::vector<double> largest_;
   size_t suspect_line_ = 0;
+  size_t certain_line_ = 0;  // the first
+  size_t final_line_ = 0;    // of the last row, if it is a total at the end
+  size_t word_rows_ = 0;
 };
 
 }  // namespace paramo

@@ -17,6 +17,8 @@ constexpr uint64_t kBlockBytesMin = uint64_t{64} << 10;
 constexpr uint64_t kBlockBytesMax = uint64_t{4} << 20;
 constexpr uint64_t kBlocksPerShare = 64;
 constexpr double kImbalanceMax = 1.7;  // largest share over the mean
+constexpr uint64_t kWholeFilesPerShareMin = 4;
+constexpr double kWholeFilesImbalanceMax = 1.25;
 
 uint64_t CountBytes(const std::vector<DataBlock>& blocks) {
   uint64_t bytes = 0;
@@ -58,19 +60,62 @@ void Describe(ShareLayout& layout) {
                                     " of ", bytes, " bytes");
 }
 
+// Returns a block for each file if the workers can share the files evenly
+// without opening them, and otherwise nothing.
+std::vector<DataBlock> TryWholeFiles(const std::vector<DataFile>& files,
+                                     const ExampleFormat& format,
+                                     size_t workers) {
+  if (!format.parquet || format.has_first_layout ||
+      files.size() < kWholeFilesPerShareMin * workers) {
+    return {};
+  }
+  std::vector<DataBlock> blocks = ListWholeParquetFiles(files);
+  ShareLayout trial;
+  trial.shares.resize(workers);
+  if (static_cast<double>(Deal(blocks, trial) * workers) >
+      kWholeFilesImbalanceMax * static_cast<double>(CountBytes(blocks))) {
+    return {};
+  }
+  return blocks;
+}
+
+absl::StatusOr<std::vector<DataBlock>> ListSharedTestBlocks(
+    const DataPaths& paths, const ExampleFormat& format, size_t workers,
+    uint64_t target) {
+  PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(paths.test_file));
+  // Test files may be text whatever the format is.
+  const bool is_parquet = std::ranges::all_of(files, [](const DataFile& file) {
+    return file.path.ends_with(".parquet");
+  });
+  std::vector<DataBlock> blocks;
+  if (is_parquet) blocks = TryWholeFiles(files, format, workers);
+  if (blocks.empty()) return ListTestBlocks(paths.test_file, format, target);
+  for (DataBlock& block : blocks) block.is_test = true;
+  return blocks;
+}
+
 }  // namespace
 
 absl::StatusOr<std::optional<ShareLayout>> DivideIntoShares(
     const DataPaths& paths, const ExampleFormat& format, size_t workers) {
   if (workers == 1) return std::nullopt;
-  PARAMO_ASSIGN_OR_RETURN(auto blocks,
-                          ListDataBlocks(paths.file, format, kBlockBytesMax));
+  PARAMO_ASSIGN_OR_RETURN(const auto files, ListTrainingFiles(paths, format));
+  std::vector<DataBlock> blocks = TryWholeFiles(files, format, workers);
+  const bool has_whole_files = !blocks.empty();
+  if (!has_whole_files) {
+    PARAMO_ASSIGN_OR_RETURN(blocks,
+                            DivideIntoBlocks(files, format, kBlockBytesMax));
+  }
   const uint64_t bytes = CountBytes(blocks);
   if (bytes < kSharedBytesMin) return std::nullopt;
   const uint64_t target = std::clamp(bytes / workers / kBlocksPerShare,
                                      kBlockBytesMin, kBlockBytesMax);
-  if (target != kBlockBytesMax) {
-    PARAMO_ASSIGN_OR_RETURN(blocks, ListDataBlocks(paths.file, format, target));
+  const auto is_small_file = [target](const DataBlock& block) {
+    return block.begin == 0 && block.bytes <= target;
+  };
+  if (!has_whole_files && target != kBlockBytesMax &&
+      !std::ranges::all_of(blocks, is_small_file)) {
+    PARAMO_ASSIGN_OR_RETURN(blocks, DivideIntoBlocks(files, format, target));
   }
   ShareLayout layout;
   layout.shares.resize(workers);
@@ -85,12 +130,13 @@ absl::StatusOr<std::optional<ShareLayout>> DivideIntoShares(
     return std::nullopt;
   }
   if (!paths.test_file.empty()) {
-    PARAMO_ASSIGN_OR_RETURN(blocks,
-                            ListTestBlocks(paths.test_file, format, target));
+    PARAMO_ASSIGN_OR_RETURN(
+        blocks, ListSharedTestBlocks(paths, format, workers, target));
     PARAMO_RETURN_IF_ERROR(CheckFirstHeader(blocks, format));
     Deal(blocks, layout);
   }
   Describe(layout);
+  if (!format.has_first_layout) layout.description += kSecondLayoutMark;
   return layout;
 }
 

@@ -101,6 +101,7 @@ absl::StatusOr<LabelledData> SharedData::Survey(
   PARAMO_ASSIGN_OR_RETURN(auto rows, GatherRows(exchange));
   split_ =
       RowSplit(format_, layout_.blocks, layout_.train_blocks, std::move(rows));
+  PARAMO_RETURN_IF_ERROR(split_.refusal());
   ListPieces();
   const auto summarize = [&](size_t share) -> absl::StatusOr<std::string> {
     std::string held_out;
@@ -294,8 +295,7 @@ absl::StatusOr<ShareSummary> SharedData::Summarize(size_t share,
       example.label.id = example.label.id == positive_;
       if (split_.IsTraining(block, place)) {
         Add({1, example.label.id}, summary.train);
-        scaler.Observe(example.features);
-        if (format_.regression) scaler.ObserveLabel(example.label.target);
+        ObserveExample(example, format_, scaler);
       } else if (split_.HoldsOut(block, place) &&
                  Mix64(~(first_examples_[block] + place)) % held_out_step_ ==
                      0) {
@@ -353,6 +353,7 @@ absl::StatusOr<LabelledData> SharedData::MergeSummaries(
     Add(summary.held_out, all.held_out);
     parts.push_back(summary.train);
   }
+  scaler_->Finish();
   PARAMO_RETURN_IF_ERROR(CheckSplit(all.train, all.held_out, paths_, format_));
   if (held_out_step_ > 1) {
     LogWarning("evaluating on a sample of one in %d held-out examples",
@@ -379,6 +380,7 @@ absl::StatusOr<LabelledData> SharedData::MergeSummaries(
   data.split = split_.rule();
   data.files = split_.files();
   data.bad_rows = bad_rows_;
+  data.train_labels = SumUpLabels(all.train, *scaler_, format_);
   return data;
 }
 

@@ -30,6 +30,7 @@ RowSplit::RowSplit(const ExampleFormat& format,
   const SplitRule suitable = census.ChooseRule();
   files_ = IdentifyFiles(format, blocks, train_blocks_, rows_,
                          /*distinct=*/suitable != SplitRule::kPlaceInFile);
+  refusal_ = files_.refusal;
   if (rule_ == SplitRule::kOrder) {
     files_ = {};
     return;
@@ -39,6 +40,16 @@ RowSplit::RowSplit(const ExampleFormat& format,
   if (files_.mode == RunFiles::Mode::kIncrement && !HasTrainingRows()) {
     files_.mode = RunFiles::Mode::kRepeat;
   }
+  const auto has_weight = [](const BlockRows& block) {
+    return block.totals.rows > 0 && block.totals.weighted > 0;
+  };
+  if (format.earlier == nullptr && !format.weight.empty() &&
+      std::none_of(rows_.begin(), rows_.begin() + train_blocks_, has_weight)) {
+    refusal_.Update(absl::InvalidArgumentError(
+        "all weights in column " + Quoted(format.weight) +
+        " are zero, so a new model would learn nothing; check data.weight"));
+  }
+  if (!refusal_.ok()) return;
   census.LogWarnings(format, rule_);
   LogWarnings(format);
 }

@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <vector>
 
+#include "absl/status/status.h"
 #include "absl/types/span.h"
 #include "common/features/example.h"
 #include "worker/data/files/example_files.h"
@@ -28,6 +29,8 @@ class RowSplit {
 
   uint64_t rows(size_t block) const { return rows_[block].totals.rows; }
   const RunFiles& files() const { return files_; }
+  // INVALID_ARGUMENT if the run must not train on this data.
+  const absl::Status& refusal() const { return refusal_; }
   SplitRule rule() const { return rule_; }
 
  private:
@@ -39,6 +42,7 @@ class RowSplit {
   std::vector<BlockRows> rows_;
   std::vector<uint64_t> numbers_;  // of each block's first row
   RunFiles files_;
+  absl::Status refusal_;
 };
 
 }  // namespace paramo

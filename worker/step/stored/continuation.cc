@@ -46,6 +46,7 @@ absl::Status AdoptSchema(const ModelSchema& schema, JobFile& job) {
   ExampleFormat& format = job.example_format;
   format.key_version = stored.key_version;
   format.reading_version = stored.reading_version;
+  if (!format.stated.scaling) format.scaling = stored.scaling;
   if (stored.split != SplitRule::kOrder) {
     format.split = stored.split;
     format.split_id = stored.split_id;
@@ -137,6 +138,9 @@ absl::Status AdoptModel(const ModelState* trained, JobFile& job) {
   format.split_id = format.id;
   if (trained == nullptr) {
     format.reading_version = kReadingVersion;
+    if (!format.stated.scaling && format.csv()) {
+      format.scaling = Scaling::kStandard;
+    }
     return ExpandColumnPatterns(job);
   }
   const auto earlier = std::make_shared<EarlierTraining>();

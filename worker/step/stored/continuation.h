@@ -10,8 +10,8 @@
 namespace paramo {
 
 // Expands the job's column patterns, and gives it the rules by which `trained`
-// reads and splits data, or the current ones if `trained` is null. Call it
-// before reading the data.
+// reads, scales and splits data, or the current ones if `trained` is null. Call
+// it before reading the data.
 // Errors: those of ExpandColumnPatterns, CheckSameModel, AssumeEarlierRelease
 //         and DecodeTrainingSummary.
 absl::Status AdoptModel(const ModelState* trained, JobFile& job);

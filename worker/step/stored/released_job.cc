@@ -28,6 +28,20 @@ void KeepSplitAndOrder(absl::string_view fingerprint, JobFile& job) {
   }
 }
 
+// A job up to release 0.10.0 has another layout of its shares. If it has not
+// trained yet, its survey still follows the defaults of its release.
+void KeepFirstLayout(absl::string_view fingerprint, JobFile& job) {
+  if (!absl::StrContains(fingerprint, " in shares: ") ||
+      absl::StrContains(fingerprint, kSecondLayoutMark)) {
+    return;
+  }
+  ExampleFormat& format = job.example_format;
+  format.has_first_layout = true;
+  if (format.earlier != nullptr) return;
+  format.reading_version = std::min(format.reading_version, 2);
+  if (!format.stated.scaling) format.scaling = Scaling::kNone;
+}
+
 float ValueOf(const RuleParam& param, const UpdateRule& rule) {
   const auto found = rule.params.find(param.name);
   return static_cast<float>(found != rule.params.end() ? found->second
@@ -72,6 +86,7 @@ absl::Status AdoptReleasedSettings(Cluster& cluster, StoppedJob stopped,
   const std::string& definition = report->spec.definition;
   if (job.classifier()) {
     KeepSplitAndOrder(FingerprintOf(definition), job);
+    KeepFirstLayout(FingerprintOf(definition), job);
     return absl::OkStatus();
   }
   PARAMO_ASSIGN_OR_RETURN(const JobFile stored,

@@ -18,6 +18,7 @@
 #include "common/text/unicode.h"
 #include "tests/unit/worker/data/read_examples.h"
 #include "tests/unit/worker/data/text_file.h"
+#include "worker/data/cell_text.h"
 #include "worker/data/files/example_files.h"
 
 namespace paramo {
@@ -303,6 +304,12 @@ TEST_F(CsvTest, ReportsWhatItSkips) {
 
 TEST_F(CsvTest, ReportsRowsThatAQuoteSwallows) {
   const std::string text = "y\tc\n1\t\"a\n0\tb\n1\tc\"\n";
+  for (const uint64_t block_bytes : {uint64_t{5}, UINT64_MAX}) {
+    EXPECT_THAT(Refusal(text, block_bytes),
+                HasSubstr(":2: a quote joins this line with later lines"));
+  }
+  Expect("y,c\n1,\"a\nb, c\nd, e\"\n", {"a\nb, c\nd, e"});  // prose
+  format_.stated.quote = true;
   Expect(text, {"a\n0\tb\n1\tc"});
   EXPECT_THAT(log_, HasSubstr("earlier line: 2 (first at line 3)"));
   EXPECT_THAT(log_, HasSubstr("data.quote: none"));
@@ -336,6 +343,78 @@ TEST_F(CsvTest, ItemsCountOnceInAnyOrder) {
   format_.separator = "/";
   Expect("y,c\n1,N/A\n1,a/a\n1,['b']\n", {"a", "['b']"});
   EXPECT_THAT(log_, HasSubstr("in brackets: 1"));
+}
+
+TEST_F(CsvTest, AListHasTheItemsOfItsJoinedText) {
+  format_.categorical = {};
+  format_.multi_valued = {"c"};
+  format_.reading_version = kReadingVersion;
+  format_.quote = 0;
+  for (const auto& [list, joined] :
+       {std::pair("[3, 17]", "3|17"),
+        {"{3,17,NULL}", "3|17"},
+        {"[ 3 17]", "3|17"},
+        {"[3.0, 17.5, None]", "3|17.5"},
+        {"(3, 17)", "3|17"},
+        {"('a',)", "a"},
+        {"{'a', 'b c'}", "a|b c"},
+        {R"(["a,b","\u00e9"])", "a,b|é"},
+        {R"({a,"b, \"c"})", R"(a|b, "c)"},
+        {"[new york, men's]", "new york|men's"},
+        {"[a|b]", "a|b"},
+        {"[]", ""},
+        {"set()", ""}}) {
+    ASSERT_EQ(Read(absl::StrCat("y\tc\n1\t", joined)), absl::OkStatus());
+    const std::vector<uint64_t> expected = keys_;
+    ASSERT_EQ(Read(absl::StrCat("y\tc\n1\t", list)), absl::OkStatus()) << list;
+    EXPECT_EQ(keys_, expected) << list;
+  }
+  Expect("y\tc\n1\t[a]|[a]", {"[a]"});
+  for (const char* list : {"[[1], [2]]", "[0 1 ... 8 9]", "{'a': 1}", "['a]"}) {
+    EXPECT_THAT(Refusal(absl::StrCat("y\tc\n1\t", list)),
+                HasSubstr("in column `c` is not a flat and complete list"));
+  }
+}
+
+TEST_F(CsvTest, ReadsTheDatesOfLogsAndTheNullsOfDates) {
+  constexpr float kTime = 1704467045.0F;  // 2024-01-05 15:04:05
+  for (const auto& [text, expected] :
+       {std::pair("1/5/2024, 3:04:05 PM", kTime),
+        {"05/Jan/2024:16:04:05 +0100", kTime},
+        {"20240105", 1704412800.0F}}) {
+    float seconds = 0;
+    EXPECT_TRUE(ParseNumberCell(text, false, seconds, DateOrder::kMonthFirst));
+    EXPECT_EQ(seconds, expected) << text;
+  }
+  format_.numeric = {"x"};
+  format_.dates = {{"x", DateOrder::kDayFirst}};
+  Expect("y,c,x\n1,a,NaT\n1,b,0000-00-00 00:00:00\n", {"a", "b"});
+  EXPECT_THAT(Refusal("y,c,x\n1,a,20012024"), HasSubstr("not a valid date"));
+}
+
+TEST_F(CsvTest, ReadsHivesDelimiterAndNamesItsCompression) {
+  Expect("y\001c\n1\001a\n", {"a"});
+  EXPECT_THAT(Refusal("\x78\x9c\x01\x02"), HasSubstr("zlib"));
+}
+
+TEST_F(CsvTest, ABlockOfNulsIsOneBadRow) {
+  const std::string text = "y,c\n1,a\n" + std::string(3000, '\0') + "\n1,b\n";
+  EXPECT_THAT(Refusal(text), AllOf(HasSubstr(":3: expected 2 columns"),
+                                   HasSubstr("a block of NUL bytes")));
+}
+
+TEST_F(CsvTest, AnErrorForTheClusterHasNoCell) {
+  format_.numeric = {"x"};
+  for (const char* text :
+       {"y,c,x\n1,a,secret\n", "y,c,x\n1,a,` secret `secret\n",
+        "y,c,x\nsecret\n", "y,c,x\n1,\xe9`secret,1\n", "1,secret,2\n"}) {
+    const absl::Status error = Read(text);
+    ASSERT_THAT(std::string(error.message()), HasSubstr("secret"));
+    EXPECT_THAT(std::string(WithoutCells(error).message()),
+                testing::Not(HasSubstr("secret")));
+  }
+  EXPECT_THAT(std::string(WithoutCells(Read("y,c,x\n1,a,b\n")).message()),
+              HasSubstr(":2: `...` in column `x` is not a finite number"));
 }
 
 TEST_F(CsvTest, TrainingNeedsTheWeightAndPredictionTheId) {
@@ -403,6 +482,7 @@ TEST_F(CsvTest, ABlockReadsLittleMoreThanItselfAndKnowsItsLines) {
 TEST_F(CsvTest, ACutInsideAValueThatLooksLikeRowsIsAnError) {
   std::string text = "y,c\n1,\"";
   for (int row = 0; row < 100; ++row) text += "1,a\n";
+  format_.stated.quote = true;
   EXPECT_THAT(Refusal(text + "\"\n", 100), HasSubstr("compress the file"));
 }
 

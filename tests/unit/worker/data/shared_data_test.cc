@@ -39,6 +39,8 @@ ExampleFormat Format() {
   format.numeric = {"x"};
   format.categorical = {"id"};
   format.weight = "w";
+  format.stated.quote = true;
+  format.reading_version = kReadingVersion;
   format.scaling = Scaling::kStandard;
   return format;
 }
@@ -83,6 +85,7 @@ size_t ExpectAsWhole(const DataPaths& paths, size_t workers) {
   ExpectSame(*shared.held_out, *whole.held_out);
   EXPECT_EQ(shared.labels.positive, "yes");
   EXPECT_EQ(shared.labels.negative, "no");
+  EXPECT_NEAR(shared.train_labels.mean, whole.train_labels.mean, 1e-9);
   return shared.train->shares();
 }
 

@@ -67,6 +67,29 @@ TEST(JobData, NamesEveryMisspeltKey) {
   }
 }
 
+TEST(JobData, OnlyTheColumnsAndTheKindAreRequired) {
+  const auto parse = [](const std::string& more) {
+    return ParseJobFile(
+        "job: a\nmodel: {kind: logistic}\n"
+        "data: {format: csv, file: a, label: y, numeric: x}\n" +
+            more,
+        "f");
+  };
+  const JobFile job = parse("").value();
+  EXPECT_EQ(job.epochs, 1);
+  EXPECT_EQ(job.workers, 1);
+  EXPECT_EQ(job.global_batch, 256);
+  EXPECT_EQ(job.rule, "ftrl");
+  EXPECT_EQ(parse("workers: 3").value().global_batch, 258);
+  EXPECT_EQ(parse("workers: 4096").value().global_batch, 65536);
+  EXPECT_EQ(parse("optimizer: {lr: 2}").value().rule_params.at("lr"), 2);
+  for (const auto& [more, key] :
+       {std::pair("optimizer: {rule: adam}", "lr"),
+        {"early_stopping: {patience: 1}", "epochs"}}) {
+    EXPECT_THAT(std::string(parse(more).status().message()), HasSubstr(key));
+  }
+}
+
 TEST(JobData, ReadsTheKeysOfATable) {
   const auto job = ParseWith({{"data.file", "[a, b]"},
                               {"data.test_file", "[c]"},

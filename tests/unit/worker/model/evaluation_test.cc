@@ -1,6 +1,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include <algorithm>
 #include <cmath>
 #include <random>
 #include <vector>
@@ -8,6 +9,7 @@
 #include "common/features/feature_scaler.h"
 #include "common/model/unseen_values.h"
 #include "worker/model/metrics.h"
+#include "worker/model/score_sorter.h"
 
 namespace paramo {
 namespace {
@@ -50,6 +52,45 @@ TEST(MetricsTest, GroupsWithBothClassesCountByTheirWeight) {
               ::testing::HasSubstr("held_out_group_auc 0.8750"));
   EXPECT_EQ(result.groups, 3);
   EXPECT_EQ(result.ranked_groups, 2);
+}
+
+TEST(MetricsTest, OverpredictingRareClicksIsWorseThanAConstant) {
+  Batch batch;
+  batch.size = 15'000;
+  for (size_t e = 0; e < batch.size; ++e) batch.labels.push_back(e % 110 == 0);
+  const auto evaluate = [&](float score, double training_mean) {
+    Metrics metrics(/*regression=*/false);
+    metrics.Add(batch, std::vector(batch.size, std::log(score / (1 - score))));
+    return metrics.Finish(training_mean);
+  };
+  EXPECT_FALSE(evaluate(0.012F, 0.009).is_worse_than_constant);
+  EXPECT_TRUE(evaluate(0.034F, 0.009).is_worse_than_training_mean);
+  // The training data had only a sample of the negative examples.
+  EXPECT_TRUE(evaluate(0.2F, 0.2).is_worse_than_constant);
+  EXPECT_FALSE(evaluate(0.2F, 0.2).is_worse_than_training_mean);
+}
+
+TEST(ScoreSorterTest, MergesRunsOfAnyLength) {
+  std::mt19937 random(1);
+  for (const size_t run_examples : {1, 7, 700, 2100, 5000}) {
+    ScoreSorter sorter(testing::TempDir(), run_examples);
+    std::vector<ScoredExample> added, sorted;
+    for (int i = 0; i < 2100; ++i) {
+      added.push_back({random() % 9, static_cast<float>(random() % 50),
+                       random() % 2 == 0 ? 1.0F : -2.0F});
+      sorter.Add(added.back());
+    }
+    ASSERT_EQ(sorter.Drain([&](const auto& x) { sorted.push_back(x); }),
+              absl::OkStatus());
+    std::sort(added.begin(), added.end());
+    EXPECT_TRUE(sorted == added) << run_examples;
+  }
+}
+
+TEST(ScoreSorterTest, ReportsAnUnusableCache) {
+  ScoreSorter sorter(testing::TempDir() + "/absent", /*run_examples=*/1);
+  for (int i = 0; i < 3; ++i) sorter.Add({});
+  EXPECT_TRUE(absl::IsNotFound(sorter.Drain([](const auto&) {})));
 }
 
 // The squared error of predicting `outputs` for labels of 0.
@@ -117,6 +158,57 @@ TEST(UnseenValuesTest, WarnsOnlyFarAboveTheHeldOutShare) {
   EXPECT_FALSE(warns(1, 3, {0.1}));
   EXPECT_FALSE(warns(500, 1000, {}));
   EXPECT_TRUE(warns(510, 1000, {}));
+}
+
+// Returns the scaler of `values`, which two workers have observed in turns.
+FeatureScaler FitInTwoParts(const std::vector<float>& values) {
+  ExampleFormat format;
+  format.numeric = {"a"};
+  format.scaling = Scaling::kStandard;
+  format.reading_version = kReadingVersion;
+  FeatureScaler whole(format);
+  for (const size_t first : {0, 1}) {
+    FeatureScaler part(format);
+    for (size_t i = first; i < values.size(); i += 2) {
+      part.Observe({{7, values[i], 0}});
+    }
+    EXPECT_TRUE(whole.Merge(part.Encode()).ok());
+  }
+  whole.Finish();
+  return whole;
+}
+
+TEST(FeatureScalerTest, LeavesOutSentinelsAndLimitsThem) {
+  for (const float base : {20.0F, 1e9F}) {
+    std::vector<float> values;
+    for (int i = 0; i < 1000; ++i) {
+      values.push_back(base + base / 400 * (i % 9));
+    }
+    const Standardizer clean = *FitInTwoParts(values).Observed(7);
+    values.insert(values.end(), {2147483647.0F, 4294967295.0F});
+    values.insert(values.end(), 100, -999);
+    const FeatureScaler scaler = FitInTwoParts(values);
+    EXPECT_NEAR(scaler.Observed(7)->mean / clean.mean, 1, 1e-9);
+    EXPECT_NEAR(scaler.Observed(7)->deviation / clean.deviation, 1, 1e-9);
+    SparseFeatures scaled;
+    scaler.AppendScaled({{7, 3e38F, 0}}, scaled);
+    scaler.AppendScaled({{7, -999, 0}}, scaled);
+    EXPECT_THAT(scaled.values, ::testing::ElementsAre(10, -10));
+  }
+}
+
+TEST(FeatureScalerTest, KeepsLongTailsRareFlagsAndRareAmounts) {
+  std::mt19937 random(1);
+  std::lognormal_distribution<float> amount(0, 2);
+  std::vector<float> tail, flag, rare;
+  for (int i = 0; i < 10'000; ++i) {
+    tail.push_back(amount(random));
+    flag.push_back(i % 1000 == 0);
+    rare.push_back(i % 50 == 0 ? tail.back() : 0);
+  }
+  for (const std::vector<float>& values : {tail, flag, rare}) {
+    EXPECT_EQ(FitInTwoParts(values).count(7), 10'000);
+  }
 }
 
 TEST(FeatureScalerTest, MergesPartsAndKeepsATrainedModelsStatistics) {

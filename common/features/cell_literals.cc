@@ -1,4 +1,4 @@
-#include "common/scoring/cell_literals.h"
+#include "common/features/cell_literals.h"
 
 #include <algorithm>
 #include <charconv>
@@ -15,7 +15,7 @@
 #include "common/base/status.h"
 #include "common/text/unicode.h"
 
-namespace paramo::scoring {
+namespace paramo {
 namespace {
 
 void AppendUtf8(uint32_t code, std::string& out) {
@@ -41,10 +41,10 @@ class LiteralParser {
  public:
   explicit LiteralParser(absl::string_view text) : rest_(text) {}
 
-  absl::StatusOr<std::vector<Element>> ParseList(ListSource source,
+  absl::StatusOr<std::vector<Literal>> ParseList(ListSource source,
                                                  size_t items_max) {
     if (!Consume("[")) return Unexpected();
-    std::vector<Element> items;
+    std::vector<Literal> items;
     bool has_commas = false;
     while (!Consume("]")) {
       if (items.size() > items_max) return items;
@@ -59,15 +59,15 @@ class LiteralParser {
         absl::StrCat("NumPy may have rounded ", Quoted(rounded_)));
   }
 
-  absl::StatusOr<Element> ParseScalar() {
-    absl::StatusOr<Element> item = ParseItem();
+  absl::StatusOr<Literal> ParseScalar() {
+    absl::StatusOr<Literal> item = ParseItem();
     if (item.ok() && !rest_.empty()) return Unexpected();
     return item;
   }
 
  private:
   // An item may be wrapped, as in np.int64(3) or Decimal('1.5').
-  absl::StatusOr<Element> ParseItem() {
+  absl::StatusOr<Literal> ParseItem() {
     rest_ = absl::StripLeadingAsciiWhitespace(rest_);
     const absl::string_view type = PeekWord();
     const bool is_wrapped =
@@ -76,18 +76,18 @@ class LiteralParser {
     if (!is_wrapped) return ParseBareItem();
     rest_.remove_prefix(type.size() + 1);
     const absl::string_view rounded = rounded_;
-    PARAMO_ASSIGN_OR_RETURN(Element item, ParseBareItem());
+    PARAMO_ASSIGN_OR_RETURN(Literal item, ParseBareItem());
     rounded_ = rounded;  // a scalar is printed exactly
     if (!Consume(")")) return Unexpected();
     const double* number = std::get_if<double>(&item);
     if (type == "np.float32" && number != nullptr &&
         std::abs(*number) <= std::numeric_limits<float>::max()) {
-      return Element(static_cast<float>(*number));
+      return Literal(static_cast<float>(*number));
     }
     return item;
   }
 
-  absl::StatusOr<Element> ParseBareItem() {
+  absl::StatusOr<Literal> ParseBareItem() {
     const bool is_bytes =
         absl::StartsWith(rest_, "b'") || absl::StartsWith(rest_, "b\"");
     rest_.remove_prefix(is_bytes ? 1 : 0);
@@ -95,7 +95,7 @@ class LiteralParser {
       return ParseString(is_bytes);
     }
     const absl::string_view word = PeekWord();
-    std::optional<Element> item = ElementOfWord(word);
+    std::optional<Literal> item = LiteralOfWord(word);
     if (!item.has_value()) return Unexpected();
     if (std::holds_alternative<double>(*item) && MayBeRounded(word)) {
       rounded_ = word;
@@ -104,9 +104,9 @@ class LiteralParser {
     return *std::move(item);
   }
 
-  static std::optional<Element> ElementOfWord(absl::string_view word) {
+  static std::optional<Literal> LiteralOfWord(absl::string_view word) {
     if (word == "None" || word == "null" || word == "<NA>" || word == "NaT") {
-      return Element();
+      return Literal();
     }
     if (word == "True" || word == "true" || word == "np.True_") return true;
     if (word == "False" || word == "false" || word == "np.False_") return false;
@@ -117,12 +117,12 @@ class LiteralParser {
     return number;
   }
 
-  absl::StatusOr<Element> ParseString(bool is_bytes) {
+  absl::StatusOr<Literal> ParseString(bool is_bytes) {
     const char quote = Take();
     std::string text;
     while (!rest_.empty()) {
       const char c = Take();
-      if (c == quote) return Element(std::move(text));
+      if (c == quote) return Literal(std::move(text));
       if (c != '\\') {
         text += c;
       } else if (!ParseEscape(is_bytes, text)) {
@@ -196,13 +196,13 @@ class LiteralParser {
 
 }  // namespace
 
-absl::StatusOr<std::vector<Element>> ParseListLiteral(absl::string_view text,
+absl::StatusOr<std::vector<Literal>> ParseListLiteral(absl::string_view text,
                                                       ListSource source,
                                                       size_t items_max) {
   return LiteralParser(text).ParseList(source, items_max);
 }
 
-absl::StatusOr<Element> ParseScalarLiteral(absl::string_view text) {
+absl::StatusOr<Literal> ParseScalarLiteral(absl::string_view text) {
   return LiteralParser(text).ParseScalar();
 }
 
@@ -223,4 +223,4 @@ std::optional<std::string> RewriteTupleOrSet(absl::string_view text) {
   return absl::StrCat("[", text, "]");
 }
 
-}  // namespace paramo::scoring
+}  // namespace paramo

@@ -7,15 +7,20 @@
 #pragma once
 
 #include <cstddef>
+#include <cstdint>
 #include <optional>
 #include <string>
+#include <variant>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "common/scoring/infer_request.h"
 
-namespace paramo::scoring {
+namespace paramo {
+
+// The first alternative stands for a null.
+using Literal = std::variant<std::monostate, bool, int64_t, uint64_t, float,
+                             double, std::string>;
 
 enum class ListSource {
   kExact,    // JSON, or a tuple or set
@@ -25,14 +30,14 @@ enum class ListSource {
 // Returns the items of a flat list, but stops after more than `items_max`.
 // Integers stay text, so that they may have any size.
 // Errors: INVALID_ARGUMENT, with a phrase that describes the problem.
-absl::StatusOr<std::vector<Element>> ParseListLiteral(absl::string_view text,
+absl::StatusOr<std::vector<Literal>> ParseListLiteral(absl::string_view text,
                                                       ListSource source,
                                                       size_t items_max);
 
 // The same for a single string, number, boolean or null.
-absl::StatusOr<Element> ParseScalarLiteral(absl::string_view text);
+absl::StatusOr<Literal> ParseScalarLiteral(absl::string_view text);
 
 // If `text` has the form of a tuple or a set, returns its items in brackets.
 std::optional<std::string> RewriteTupleOrSet(absl::string_view text);
 
-}  // namespace paramo::scoring
+}  // namespace paramo
