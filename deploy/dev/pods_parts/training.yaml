@@ -7,7 +7,7 @@ worker:
     job: clicks
     workers: 2
     epochs: 1000000
-    data: {format: libsvm, file: /data/train, test_file: /data/train, global_batch: 1024}
+    data: {format: libsvm, file: /data/train, global_batch: 1024}
     model: {kind: logistic}
     optimizer: {rule: adagrad, lr: 0.01}
   flags: {slow-factor: 1000}  # Leaves processor time for the other pods.
