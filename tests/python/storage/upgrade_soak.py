@@ -562,7 +562,9 @@ def test_l2_passes_through_an_upgrade(tmp_path, monkeypatch, coordinator, job):
     with MixedCluster(tmp_path / "nodes") as nodes:
         nodes.create_as(coordinator, ["released", "current"], replicas=2)
         train_day("released", nodes, 0, job)
-        worker_runs.train()
+        with monkeypatch.context() as patch:  # the release decides the start
+            patch.setenv("PARAMO_BIN", BIN["released"])
+            worker_runs.train()
         train_day("current", nodes, 1, job)
         worker_runs.train(use_tags.LOAD)
         for name in "server-1", "coordinator":
