@@ -7,7 +7,7 @@ import pytest
 from support.processes import PIPED, finish, started
 from support.serving import release
 from support.storage_cluster import StorageCluster
-from support.worker_runs import JOB, run, write_job
+from support.worker_runs import JOB, run, write_job, write_test_rows
 
 import paramo
 from paramo.local import binary
@@ -28,7 +28,11 @@ def fail(*words):
 def job(tmp_path, monkeypatch, name):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "a.csv").write_text("y,user\n" + "0,a\n1,b\n" * 50)
-    data = {"format": "csv", "file": "a.csv", "test_file": "a.csv"}
+    data = {
+        "format": "csv",
+        "file": "a.csv",
+        "test_file": write_test_rows("a.csv"),
+    }
 
     def write(**keys):
         write_job(data | {"categorical": "user"}, job=name, **keys)
