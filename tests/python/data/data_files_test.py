@@ -260,10 +260,11 @@ def test_a_large_parquet_file_takes_few_requests(
 
 
 @needs_parquet
-@pytest.mark.parametrize("rows, requests_each", [(2000, 1), (30_000, 2)])
+@pytest.mark.parametrize("rows, requests_each", [(2000, 1), (30_000, 3)])
 def test_only_its_reader_opens_one_of_many_parquet_files(
     bucket, requests, address, name, rows, requests_each
 ):
+    """A large file takes its footer, its first column, and its last two."""
     folder = f"many{rows}"
     write_parts(bucket, folder, files=8, rows=rows, columns=10)
     keys = {"format": "parquet", "workers": 2, "global_batch": 4000}

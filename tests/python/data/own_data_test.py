@@ -197,7 +197,9 @@ def test_criteo_with_missing_values_larger_than_the_memory_cache():
 
 def test_unscaled_features_give_a_warning():
     write(kind="logistic", scaling="none")
-    assert "feature price has values" in run("--reference").stderr
+    log = run("--reference", status=1).stderr
+    assert "feature price has values" in log
+    assert "`data.scaling: standard`" in log.splitlines()[-1]
 
 
 @pytest.mark.parametrize("kind", ["logistic", "deepfm"])

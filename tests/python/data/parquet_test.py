@@ -187,7 +187,9 @@ def test_dates_carry_between_formats_and_folder_names(role: str) -> None:
         folder.mkdir(parents=True)
         part.drop(columns="day").to_csv(folder / "0.csv", index=False)
     keys = {role: "da*", "scaling": "standard", "kind": "logistic"}
-    keys["test_file"] = "t"  # equal rows are held out by their place in a file
+    # Otherwise equal rows are held out by their place in a file.
+    frame[::7].to_parquet("test", index=False)
+    keys["test_file"] = "test"
     model = train("t", **keys)
     for file in ("parts", "t.csv", "csv"):
         assert train(file, **keys) == model, file
@@ -212,10 +214,10 @@ def test_a_list_of_files_may_have_an_empty_one() -> None:
     ([[1]] * N, {"categorical": "x"}, "only data.multi_valued takes lists"),
     ([{"a": 1}] * N, {"categorical": "x"}, "has the type struct<a: int64>"),
     ([1] * 450 + [None] * 150, {"label": "x"}, "row 451: the label is missing"),
-    ([1e300] * N, {"numeric": "x"}, "row 1: 1e+300 in column `x` is not a"),
+    ([1e300] * N, {"numeric": "x"}, "row 1: `1e+300` in column `x` is not"),
     (["one"] * N, {"numeric": "x"}, "`one` in column `x` is not a finite"),
     (["5/1/2024"] * N, {"numeric": "x"}, "`x` is a date that is ambiguous"),
-    ([-1] * N, {"weight": "x"}, "-1 in column `x` is not a finite weight"),
+    ([-1] * N, {"weight": "x"}, "`-1` in column `x` is not a finite weight"),
     ([1] * N, {"numeric": "q*"}, "the pattern `q*` matches no column"),
 ])
 def test_a_bad_column_is_named(column: Any, keys: Any, message: str) -> None:

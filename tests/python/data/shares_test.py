@@ -201,7 +201,9 @@ def test_the_share_of_a_worker_that_fails_in_the_survey_is_taken(job, empty):
     with tarfile.open(compat / "d2cd986c-job.tar.xz") as archive:
         archive.extractall(job.root)
     empty.restore("mid", job.root / "store", overwrite=True)
-    assert written.items() >= stored_schema(empty, "once.schema").items()
+    defaults = {"data.scaling": "standard", "data.delimiters": ",;\t|\x01"}
+    released = stored_schema(empty, "once.schema")
+    assert written.items() >= (released | defaults).items()
 
 
 def test_a_job_of_release_0_2_0_resumes_with_each_example_once(job, empty):

@@ -31,16 +31,20 @@ FIRST_USERS = BATCH // WORKERS
 
 @pytest.fixture(autouse=True)
 def users(tmp_path, monkeypatch):
-    """Each user occurs once, and one site occurs in every batch."""
+    """Each user occurs once, and one site occurs in every batch.
+
+    Only user 0 does not click, and has no weight. The bias then starts at 0,
+    and the gradients of all batches agree.
+    """
     monkeypatch.chdir(tmp_path)
-    rows = "".join(f"{int(user > 0)},{user},s\n" for user in range(USERS))
-    Path("a.csv").write_text("y,user,site\n" + rows)
+    rows = "".join(f"1,1,{user},s\n" for user in range(1, USERS))
+    Path("a.csv").write_text("y,w,user,site\n0,0,0,s\n" + rows)
 
 
 def write(name, optimizer=(), **keys):
     data = {"format": "csv", "file": "a.csv"}
     data["test_file"] = write_test_rows("a.csv")
-    data |= {"categorical": "*", "global_batch": BATCH}
+    data |= {"categorical": "*", "weight": "w", "global_batch": BATCH}
     job = {"epochs": 1, "workers": WORKERS, "sync": "ssp:1"}
     job["optimizer"] = {"rule": "adam", "lr": RATE} | dict(optimizer)
     write_job(data, job=name, **job | keys)
@@ -69,10 +73,12 @@ def is_user(model):
 
 
 def count_reduced(model):
-    """Checks that each user took one step, whose size is one of the rates."""
-    factors = abs(model["weight_values"][is_user(model)].ravel()) / RATE
+    """Checks that each user who clicks took one step, at one of the rates."""
+    clicks = model["weight_keys"] != np.uint64(paramo.feature_key("user", "0"))
+    steps = model["weight_values"][is_user(model) & clicks]
+    factors = abs(steps.ravel()) / RATE
     is_reduced = np.isclose(factors, REDUCED, rtol=0.01)
-    assert len(factors) == USERS
+    assert len(factors) == USERS - 1
     np.testing.assert_allclose(factors[~is_reduced], 1, rtol=0.01)
     return is_reduced.sum()
 
@@ -99,7 +105,7 @@ def test_only_the_rates_of_rare_rows_change(address, name, optimizer, keys):
     for model in rounds, new:
         model["weight_values"] -= start
 
-    assert count_reduced(rounds) == USERS
+    assert count_reduced(rounds) == USERS - 1
     assert FIRST_USERS <= count_reduced(new) <= WORKERS * FIRST_USERS
     users = is_user(new)
     # A frequent row takes one step for each worker of a round.

@@ -42,9 +42,9 @@ VARIANTS = {
 }
 
 
-def write(name, users=USERS, workers=1, **keys):
-    """Each user occurs once, in the steps' order, and all but one click."""
-    rows = "".join(f"{int(user > 0)},{user}\n" for user in range(users))
+def write(name, users=USERS, workers=1, clicks=lambda user: user > 0, **keys):
+    """Each user occurs once, in the steps' order."""
+    rows = "".join(f"{int(clicks(user))},{user}\n" for user in range(users))
     Path("a.csv").write_text("y,user\n" + rows)
     data = {"format": "csv", "file": "a.csv"}
     data["test_file"] = write_test_rows("a.csv")
@@ -69,13 +69,15 @@ def count_updates():
     return counts
 
 
-def recover_steps(rate):
+def recover_steps(rate, users):
     """Returns the bias that each batch of a job with sgd saw, and its change.
+
+    Covers the first `users`, who must all click.
 
     A user's weight is the rate times the error of the bias alone, and the bias
     gets the sum of these updates.
     """
-    updates = by_user("weight_values").astype(float).reshape(-1, BATCH)
+    updates = by_user("weight_values")[:users].astype(float).reshape(-1, BATCH)
     probabilities = 1 - updates[:, -1] * BATCH / rate
     return np.log(probabilities / (1 - probabilities)), updates.sum(1)
 
@@ -84,10 +86,12 @@ def recover_steps(rate):
     "keys", [{}, {"sync": "ssp:9"}, {"prefetch": {"staleness": 8}}]
 )
 def test_a_step_lacks_at_most_the_allowed_steps(name, keys):
-    write(name, 400, optimizer={"rule": "sgd", "lr": 0.04}, **keys)
+    # The bias starts at 0, and rises in every step of the first half.
+    sgd = {"rule": "sgd", "lr": 0.04}
+    write(name, 800, clicks=lambda user: user < 400, optimizer=sgd, **keys)
     run(JOB, SAVE)
     allowed = keys.get("prefetch", {}).get("staleness", STALENESS)
-    seen, changes = recover_steps(0.04 / (1 + allowed))
+    seen, changes = recover_steps(0.04 / (1 + allowed), 400)
     biases = seen[0] + np.cumsum([0, *changes])
     applied = abs(seen[:, None] - biases).argmin(1)
     np.testing.assert_allclose(seen, biases[applied], atol=1e-4)
@@ -220,8 +224,8 @@ def test_a_restored_snapshot_loses_no_example(cluster, name, faults, variant):
 def test_early_stopping_keeps_the_best_epoch(name, sync, workers):
     """The test rows have opposite labels, so the first epoch is the best."""
     stopping = {"early_stopping": {"patience": 1}, "epochs": 1000}
-    write(name, 160, workers, sync=sync, **stopping)
-    rows = "".join(f"{int(user == 0)},{user}\n" for user in range(160))
+    write(name, 160, workers, lambda user: user % 2, sync=sync, **stopping)
+    rows = "".join(f"{1 - user % 2},{user}\n" for user in range(160))
     Path("b.csv").write_text("y,user\n" + rows)
     job = json.loads(Path("job.yaml").read_text())
     job["data"]["test_file"] = "b.csv"
