@@ -35,15 +35,16 @@ def faults(tmp_path, monkeypatch, address):
         yield faults
 
 
-def write_job(name, batch=200, **keys):
+def write_job(name, **keys):
     """Writes the manual's job file, with `keys` in place of its own."""
     page = blocks(read("docs/train/daily.md"))
     (job,) = (yaml.safe_load(x.code) for x in page if x.title == "day.yaml")
-    job["data"]["global_batch"] = batch
+    job["data"] |= {"global_batch": 200, "test_file": "test.csv"}
+    write_day(0, file="test.csv")
     Path("job.yaml").write_text(json.dumps(job | {"job": name} | keys))
 
 
-def write_day(number, joined=1.0, last_line=""):
+def write_day(number, joined=1.0, last_line="", file="today.csv"):
     """All days have the same size. Clicks end after the share `joined`."""
     random = np.random.default_rng(number)
     items = random.integers(10, 60, ROWS)
@@ -51,7 +52,7 @@ def write_day(number, joined=1.0, last_line=""):
     clicks[int(joined * ROWS) :] = False
     rows = zip(clicks, random.random(ROWS), items, strict=True)
     text = "".join(f"{y:d},{price:.4f},i{item}\n" for y, price, item in rows)
-    Path("today.csv").write_text("click,price,item\n" + text + last_line)
+    Path(file).write_text("click,price,item\n" + text + last_line)
 
 
 def worker(*flags):
@@ -258,7 +259,7 @@ def test_a_preempted_day_continues(local, name, faults):
             process.terminate()
         finish(process, status=1)
     assert "the day starts" not in day()
-    first, second = cli(local, "history", name)
+    _, second = cli(local, "history", name)
     assert second["state"] == "finished"
     metrics = paramo.Versions(name, "versions").get(2).metrics
     assert second["examples"] == metrics["train_examples"]

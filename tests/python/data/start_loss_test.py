@@ -27,13 +27,13 @@ WORSE = "this run made the model worse"
 
 @pytest.fixture(autouse=True)
 def days(tmp_path, monkeypatch):
-    """The labels of the day `bad` are the wrong way round."""
+    """The labels of the day `bad` are random."""
     monkeypatch.chdir(tmp_path)
     random = np.random.default_rng(1)
     effects = random.normal(0, 1.5, size=100)
     for name in "first", "good", "bad", "test":
         user = random.integers(100, size=1000)
-        y = (random.logistic(size=1000) < effects[user]) != (name == "bad")
+        y = random.logistic(size=1000) < effects[user] * (name != "bad")
         weight = random.integers(1, 4, size=1000)
         frame = pd.DataFrame({"y": 1 * y, "user": user, "w": weight})
         frame.to_csv(name, index=False)

@@ -249,6 +249,8 @@ def test_json_and_the_version_have_the_final_figures(
     )
     metrics = dict(publish(metrics={"mean_label": 7}).metrics)
     assert metrics.pop("mean_label") == 7
+    for name in "train_examples", "train_mean_label":
+        assert metrics.pop(name) == first[name]
     assert set(metrics) == {"held_out_auc", "held_out_log_loss", "mean_score"}
     for name, value in metrics.items():
         assert first[name] == value and f"{name} {value:.4f}" in logs

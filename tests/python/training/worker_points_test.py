@@ -12,8 +12,9 @@ data = strategy_test.data
 
 # Under data/, use_tags_test.py covers worker.uses.* and worker.best.*,
 # start_loss_test.py worker.start.*, second_job_test.py worker.claim.*, and
-# long_start_test.py worker.join.* and worker.phase.*.
-ELSEWHERE = "uses", "best", "start", "claim", "join", "phase"
+# long_start_test.py worker.join.* and worker.phase.*. In commands/,
+# release_test.py covers worker.day.* and worker.run.*.
+ELSEWHERE = "uses", "best", "start", "claim", "join", "phase", "day", "run"
 POINTS = [
     name
     for name in point_names()
