@@ -50,7 +50,13 @@ std::string AdviseOnUselessModel(const JobFile& job, const Sync& sync) {
   if (format.numeric_fields() > 0 && format.scaling == Scaling::kNone) {
     advice = absl::StrCat(
         "if features have large values, train a new model with `data.scaling: "
-        "standard`; otherwise ",
+        "standard`, or else ",
+        advice);
+  }
+  if (format.earlier != nullptr) {
+    advice = absl::StrCat(
+        "check whether the labels or units of this data differ from those of "
+        "the earlier runs; otherwise ",
         advice);
   }
   if (job.epochs > 1 && !job.keep_best) {
