@@ -57,8 +57,6 @@ class Iteration:
             return not self._is_torn
         changed = self._changed()
         behind = [x for x in self._trailing if x not in changed]
-        # A step without the script's argument would go too far.
-        behind = [x for x in behind if not self._replica.drift.applies_to(x)]
         schedulers = list(filter(can_step, behind))
         if needs_extras and len(schedulers) < len(behind):
             return False

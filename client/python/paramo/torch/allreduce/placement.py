@@ -294,7 +294,6 @@ class OnWorkers(Placement):
         cleanup.enter_context(group)
         group._meter = state.timing.meter
         saves.owner = f"{group._core.incarnation():016x}"
-        state.periodic.host_key = saves.owner
         reduced = self.replica.anchors or self.replica.parameters
         try:
             self.replica.buckets = buckets = Buckets(

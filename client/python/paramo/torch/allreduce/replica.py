@@ -52,7 +52,6 @@ class Replica:
         self.progress = run.progress
         self.extras = list(run.extras.values())
         self.epochs = run.epochs
-        self.drift = run.drift
         self.exports = run.exports
         self._given = len(self.extras)  # the placement may add its own
         self.buckets: Buckets | None = None
@@ -150,8 +149,6 @@ class Replica:
             }
         if self.buckets and (factors := self.buckets.factors()):
             training["factors"] = factors
-        if (steps := self.drift.rate_steps(self.progress.steps)) is not None:
-            training["rate_steps"] = steps
         if self.dormant.moments:
             training[dormant.KEY] = self.dormant.moments
         agreed = self.buffers if in_step else overflowed(tensors, self.buffers)
@@ -190,7 +187,6 @@ class Replica:
             self.parameters[index].requires_grad_(trained)
         self._load_extras(training["extras"])
         self.epochs.start = training.get("epoch_start")
-        self.drift.load(training.get("rate_steps"))
         if self.buckets is not None and moments and "factors" in training:
             self.buckets.arrange(self.buckets.trained())
             self.buckets.load_factors(training["factors"])
@@ -227,7 +223,6 @@ class Replica:
             dormant.KEY: dormant.beyond(training, len(options["param_groups"])),
             "extras": extras,
             "epoch_start": None,
-            "rate_steps": None,
             "trained": [p.requires_grad for p in self.parameters],
             "progress": asdict(Position(**training["progress"]).renewed()),
         }

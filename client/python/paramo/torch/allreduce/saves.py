@@ -84,7 +84,6 @@ class Saves:
         self._periodic.begin(StateBeforeStep(*tasks, can_draft))
 
     def read(self) -> Save | None:
-        self._recover()
         saved = self._store.replica()
         return saved and Save(
             decode(saved[0][0]), decode(saved[0][1]), saved[1]
@@ -257,21 +256,6 @@ class Saves:
 
     def _state(self) -> list[Any]:
         return [self.clock(), self._replica.parts(in_step=True)]
-
-    def _recover(self) -> None:
-        """Commits a save of the last group that a kill has interrupted."""
-        owner = self._store.run().get("owner")
-
-        def commit(state: list[Any]) -> None:
-            def check(run: Mapping[str, Any]) -> None:
-                is_open = run.get("phase") == Phase.UNFINISHED.value
-                is_older = run.get("clock", -1) < state[0]
-                if not (is_open and is_older and run.get("owner") == owner):
-                    raise Superseded
-
-            self._write(state[1], state[0], check=check)
-
-        self._periodic.recover(owner, commit)
 
     @interrupts.protected()
     def _start_save(self) -> list[Any] | None:

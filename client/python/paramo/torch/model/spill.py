@@ -1,4 +1,4 @@
-"""Keeps a small save on the worker's host until the cluster has it.
+"""Keeps a scheduler's save on the worker's host until the cluster has it.
 
 A step does not wait for its save, so a process may be killed before the commit.
 A worker that restarts on the same host then finds the save here.
@@ -38,7 +38,7 @@ class Spill:
     is never synced, and a failure to write it is not an error.
 
     A key names the saves that may complete each other, such as those of one
-    group. The file of another key, or of a restored model, is never read.
+    job. The file of another key, or of a restored model, is never read.
 
     Attributes:
         serial: counts the calls of `put`.

@@ -34,20 +34,24 @@ class Extras:
         self.objects = state.extras
         self._scheduler: Any = state.extras.get("scheduler")
         self._epochs = state.epochs
-        self._drift = state.drift
         self._observed_start = state.epochs.start
         self._line: tuple[int, int] | None = None  # base and rate
         self._counts: list[int] = []  # before the last three steps
+        self._rates: list[list[float]] = []  # likewise
 
     def observe(self, steps: int) -> bool:
         """Called before each step. Returns whether the last save is wrong."""
         count = extras.count_of(self._scheduler) or 0
         counts = self._counts = [*self._counts[-2:], count]
+        rates = extras.rates_of(self._optimizer.param_groups)
+        self._rates = [*(self._rates or [rates] * 2)[-2:], rates]
         start = self._observed_start
         self._observed_start = self._epochs.start
         if self._line and count == self._line[0] + self._line[1] * steps:
-            has_begun = start != self._epochs.start and not self._line[1]
-            return has_begun or self._drift.is_outdated
+            # A rate that changes in every step is left to the periodic saves.
+            has_jumped = self._rates[0] == self._rates[1] != rates
+            is_new = has_jumped and self._scheduler is not None
+            return (is_new or start != self._epochs.start) and not self._line[1]
         rate = int(len(set(counts)) == len(counts) > 1 and self._can_step())
         self._line = count - rate * steps, rate
         return True
@@ -62,9 +66,8 @@ class Extras:
         return Course(steps, epoch, rate) if is_count else None
 
     def follows_steps(self) -> bool:
-        """Returns whether the scheduler changes the rate with every step."""
-        is_counted = bool(self._line and self._line[1])
-        return is_counted or self._drift.applies_to(self._scheduler)
+        """Returns whether the scheduler counts every step."""
+        return bool(self._line and self._line[1])
 
     def state(self, steps: int) -> dict[str, Any]:
         """Returns what a save encodes, without a copy."""
@@ -77,7 +80,6 @@ class Extras:
             "line": self._line,
             "epoch_start": self._epochs.start,
             "steps": steps,
-            "rate_steps": self._drift.rate_steps(steps),
         }
 
     def load(
@@ -95,7 +97,6 @@ class Extras:
         if not saved or self._restore(saved, adapts):
             since = saved.get("steps", 0)
             self._advance(saved.get("line"), noted, since, steps)
-            self._drift.load(saved.get("rate_steps"))
             if self._can_step() and steps > 1 and not (self._line or (0, 0))[1]:
                 # One step at the end of an epoch must not look like a rate.
                 self._counts = [extras.count_of(self._scheduler) or 0] * 2

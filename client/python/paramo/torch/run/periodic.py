@@ -59,7 +59,8 @@ class PeriodicSaves:
     raises `Superseded` if the save is outdated.
 
     A save that is due while the previous one is being written stays due. Until
-    a save is committed, a file on this host can stand in for the save.
+    a scheduler's save on the servers is committed, a file on this host can
+    stand in for that save.
 
     Attributes:
         every: `checkpoint_steps`, or None for no periodic saves.
@@ -118,7 +119,6 @@ class PeriodicSaves:
                 is_saved = draft and is_same_state(draft, source.read())
                 if is_chosen and not is_saved:
                     self._is_postponed = True
-                    self.keep_on_host(source.read())
         self._last = self._progress.steps
         if is_chosen and self._take_turn():
             with self._timing.saving():
@@ -137,25 +137,17 @@ class PeriodicSaves:
             with self._timing.saving():
                 self._save_draft(self._source)
 
-    def start(
-        self,
-        write: Callable[[], None],
-        kind: str = "",
-        is_complete: bool = True,
-    ) -> None:
+    def start(self, write: Callable[[], None], kind: str = "") -> None:
         """Queues a save, which replaces a waiting save of the same kind.
 
         Args:
             write: commits a copy of the state, on the writer's thread.
             kind: "" for the saves that `checkpoint_steps` schedules.
-            is_complete: False keeps the host's file until `complete` has saved
-                the rest.
         """
-        serial = self._serial() if is_complete else None
 
         def task() -> None:
             self._was_dropped = False
-            self._run(write, serial)
+            self._run(write, None)
 
         subject = f"the checkpoint of step {self._progress.steps}"
         self._writer.start(kind + self._kind, subject, task)
@@ -166,7 +158,7 @@ class PeriodicSaves:
         Args:
             is_alone: False drops the objects if the last save was dropped.
         """
-        serial = self._serial()
+        serial = self._spill.serial if self._spill else 0
 
         def task() -> None:
             if is_alone or not self._was_dropped:
@@ -211,7 +203,6 @@ class PeriodicSaves:
             return
         source.save_own()
         if not self._draft and source.can_draft():
-            self.keep_on_host(source.read())
             if not (self._is_postponed or self._writer.is_busy(self._kind)):
                 self._draft = source.save()
 
@@ -229,9 +220,6 @@ class PeriodicSaves:
         self._last = self._progress.steps
         self._is_postponed = False
         return True
-
-    def _serial(self) -> int:
-        return self._spill.serial if self._spill else 0
 
     def _run(self, write: Callable[[], None], serial: int | None) -> None:
         try:

@@ -39,7 +39,6 @@ from paramo.torch.run import (
 )
 from paramo.torch.run.batches import Batches
 from paramo.torch.run.decision import Decision
-from paramo.torch.run.drift import RateDrift
 from paramo.torch.run.durability import asks_for_synced
 from paramo.torch.run.ending import (
     OUTAGES,
@@ -132,7 +131,7 @@ class Run(Generic[P]):
             timing, progress, periodic, guard, label,
             JobListing(cluster, name, policy.has_tables),
             StopRequest(), Decision(facts, optimizer, progress),
-            EpochSchedule(optimizer, extras), RateDrift(optimizer, extras),
+            EpochSchedule(optimizer, extras),
             Exports(model, optimizer),
         )  # fmt: skip
         self.recorder = RunRecorder(self.state, model) if model else None
@@ -202,7 +201,6 @@ class Run(Generic[P]):
         open_runs.note_training(self, holds=state.model is not None)
         state.timing.use(self.job)
         self.pipeline.steps.catch_up()
-        state.drift.observe(state.progress.steps)
         state.exports.before_step()
         self.placement.before_step()
         if state.decision.is_open:

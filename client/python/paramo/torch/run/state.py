@@ -13,7 +13,6 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.finite import SaveGuard
 from paramo.torch.registry import registry
 from paramo.torch.run.decision import Decision
-from paramo.torch.run.drift import RateDrift
 from paramo.torch.run.epochs import EpochSchedule
 from paramo.torch.run.exports import Exports
 from paramo.torch.run.job_listing import JobListing
@@ -84,7 +83,6 @@ class RunState:
     stop: StopRequest
     decision: Decision
     epochs: EpochSchedule
-    drift: RateDrift
     exports: Exports
 
     def model_runs(self) -> list[Any]:

@@ -285,7 +285,7 @@ class Saves:
             write()
             fault_point("run.save.written")
 
-        self._periodic.start(task, "early " * is_early, is_complete=False)
+        self._periodic.start(task, "early " * is_early)
         self._are_extras_due |= not is_early
 
     def _start_extras(self, is_periodic: bool) -> None:
