@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from torch import Tensor, nn
+from torch import nn
 
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument
@@ -136,12 +136,6 @@ class OnWorkers(Placement):
         self.update.watch_optimizers(cleanup)
         cleanup.callback(setattr, self._team, "is_open", False)
 
-    def before_step(self) -> None:
-        self.replica.last_step.before_step()
-
-    def note_load(self, tensors: Collection[Tensor]) -> None:
-        self.replica.last_step.before_load(tensors)
-
     def agrees_to_stop(self, is_idle: bool) -> bool:
         if self._member.tally.stops or self._member.group.size == 1:
             return True
@@ -153,11 +147,19 @@ class OnWorkers(Placement):
         return self._state.progress.steps
 
     def describe(self, facts: SaveFacts) -> SaveFacts:
-        last_step = self.replica.last_step
+        last_step = self._state.last_step
+        changes = last_step.describe()
+        has_rows = any(
+            x.was_loaded for x in self._state.pipeline.tables.groups()
+        )
+        has_stepped = last_step.has_stepped
         return facts._replace(
-            has_trained=last_step.has_stepped,
+            has_trained=has_stepped,
             has_peers=self._team.size > 1,
-            changes=last_step.describe(self._model.parts.names),
+            changes=changes._replace(
+                differ=has_stepped and changes.differ,
+                has_rows=has_stepped and last_step.has_load and has_rows,
+            ),
         )
 
     def inspect(self, facts: SaveFacts) -> SaveFacts:
@@ -180,8 +182,8 @@ class OnWorkers(Placement):
             write()
         self._team.perform(Request(Kind.MEET))
         stored = agenda.headers[agenda.root].weight
-        if facts.purpose in REQUESTS and change <= stored:
-            self.replica.last_step.note_saved()
+        if facts.purpose in REQUESTS and plan.stores and change <= stored:
+            self._state.last_step.note_saved(facts.changes.kind)
         elif facts.purpose in REQUESTS and facts.changes.differ:
             return Outcome(Peers.OUTVOTED, agenda.root, stored)
         return Outcome(is_chosen=is_root)
@@ -231,13 +233,9 @@ class OnWorkers(Placement):
         if is_stopping:
             self._member.tally.stops = False
             self._saves.iteration.settle()
-        replica = self.replica
-        with contextlib.ExitStack() as stack:
-            if self._local and replica.last_step.differs():
-                # The outer step must not move the program's weights.
-                tensors = replica.state.tensors().values()
-                stack.enter_context(replica.last_step.restored(tensors))
-            self._team.end_period()
+        if self._local:  # the outer step must not move the program's weights
+            with self._state.last_step.without_changes():
+                self._team.end_period()
 
     @contextlib.contextmanager
     def after_error(self, error: BaseException) -> Iterator[None]:

@@ -12,7 +12,6 @@ from torch import Tensor, nn
 from paramo.model_state import ModelState, assign
 from paramo.torch.allreduce import dormant
 from paramo.torch.allreduce.buckets import Buckets
-from paramo.torch.allreduce.last_step import LastStep
 from paramo.torch.data.position import Position
 from paramo.torch.messages import invalid
 from paramo.torch.model.extras import with_own_options
@@ -52,7 +51,6 @@ class Replica:
         self.progress = run.progress
         self.extras = list(run.extras.values())
         self.epochs = run.epochs
-        self.exports = run.exports
         self._given = len(self.extras)  # the placement may add its own
         self.buckets: Buckets | None = None
         self.anchors: list[Tensor] = []  # with local steps, only these agree
@@ -69,7 +67,7 @@ class Replica:
             if tensor not in self._positions
         }
         self.earlier_buffers: dict[str, Tensor] = {}
-        self.last_step = LastStep(self.parameters, run.pipeline.tables)
+        self.last_step = run.last_step
         for group in self.optimizer.param_groups:
             self.check_group(group)
 
@@ -192,7 +190,6 @@ class Replica:
             self.buckets.load_factors(training["factors"])
         self.progress.assign(Position(**training["progress"]))
         self.last_step.note_state()
-        self.exports.accept_writes()
 
     def renewed(self, training: Any) -> Any:
         """Returns a save's training state as a new run takes it.

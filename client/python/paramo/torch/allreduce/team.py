@@ -134,7 +134,6 @@ class GroupTeam(Team):
     def end_period(self) -> None:
         if self.local:
             self.local.synchronize(self.member)
-            self.member.replica.exports.accept_writes()
 
     def check_open(self) -> None:
         if not self.is_open:

@@ -165,7 +165,6 @@ class Update(StepPlacement):
             member.tally.note_step()
         self.pace.after_step()
         backward.after_step()
-        self._replica.last_step.after_step()
         member.saves.end_step()
         self._team.takes_loads = True
         self.checks.after_step(self.pace.is_in_loop)
@@ -176,7 +175,6 @@ class Update(StepPlacement):
         self._iteration.undo_update()
 
     def skip(self) -> None:
-        self._replica.last_step.note_state()
         self._backward.after_step()
 
     def cancel_backward(self) -> None:

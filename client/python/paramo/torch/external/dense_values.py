@@ -12,7 +12,7 @@ from paramo.torch.external.team import RankTeam
 from paramo.torch.messages import invalid
 from paramo.torch.model import values
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.model.parts import Parts, fits
+from paramo.torch.model.parts import fits
 from paramo.torch.run.save_facts import Outcome, Peers
 from paramo.torch.run.save_plan import NO_LAYERS
 from paramo.torch.tensor import samples, sharded
@@ -92,10 +92,9 @@ class DenseValues:
         return Outcome(Peers.OUTVOTED, index, by_worker[index])
 
     def _tensors(self) -> dict[str, Tensor]:
-        found = Parts(self._model.module).dense()
         return {
             name: tensor
-            for name, tensor in found
+            for name, tensor in self._model.parts.dense()
             if not (nn.parameter.is_lazy(tensor) or tensor.is_meta)
         }
 

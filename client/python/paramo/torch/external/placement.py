@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from torch import Tensor
 from torch.optim import SGD
 
 from paramo._core import resumed_step
@@ -38,12 +37,11 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import launch
-from paramo.torch.run.changes import ChangeWatch
 from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.placement import Placement
 from paramo.torch.run.plan import Source, StartPlan
 from paramo.torch.run.save_facts import (
-    Changes,
+    LeftOut,
     Obstacle,
     Outcome,
     Purpose,
@@ -101,7 +99,6 @@ class External(Placement):
         state.model.foreign = layout.foreign_names()
         table_types.follow_fsdp(state.model.module)
         self._dense = DenseValues(state.model, self._team)
-        self._changes = ChangeWatch(state.model.parts.names)
         self._stopped = StoppedState(state, state.model, self._team)
         # The program may catch `RunStopped` to save a checkpoint of its own.
         state.stop.is_voted = state.stop.stays_open = True
@@ -247,7 +244,6 @@ class External(Placement):
             cleanup.enter_context(timing_fsdp(self._model.module, self._waits))
 
     def before_step(self) -> None:
-        self._changes.before_step()
         self.snapshots.keep_promises()
         schedule = self._schedule
         self._schedule = None
@@ -277,20 +273,11 @@ class External(Placement):
     def apply(self, step: Step) -> None:
         self.update.apply()
 
-    def count(self) -> None:
-        super().count()
-        self._changes.note_state()
-
-    def note_load(self, tensors: Collection[Tensor]) -> None:
-        self._changes.note_load()
-
     def describe(self, facts: SaveFacts) -> SaveFacts:
-        watch = self._changes
-        written = watch.written(self._model.parts.names)
         return facts._replace(
             is_leader=self._team.is_leader,
             has_peers=self._team.ranks.size > 1,
-            changes=Changes(watch.change(), watch.is_unusual(), written),
+            changes=self._state.last_step.describe(),
         )
 
     def inspect(self, facts: SaveFacts) -> SaveFacts:
@@ -298,6 +285,10 @@ class External(Placement):
         if not ranks.are_connected:
             return facts._replace(obstacle=Obstacle.NO_GROUP)
         self.settle()
+        if facts.purpose is Purpose.PUBLISH:  # all ranks refuse, or none
+            own_names = facts.left_out.names
+            names = (x for own in ranks.gather(own_names) for x in own)
+            return facts._replace(left_out=LeftOut((*dict.fromkeys(names),)))
         if facts.purpose is not Purpose.CLOSE:
             return facts
         self.snapshots.keep_promises()
@@ -315,6 +306,8 @@ class External(Placement):
         if not (is_stopping or self._state.stop.has_saved):
             self._stopped.discard()
         outcome = self._dense.save(self._state.progress.steps, plan.priority)
+        if plan.stores and outcome is None:
+            self._state.last_step.note_saved(plan.facts.changes.kind)
         if is_stopping:
             self._stopped.save()
         super().elect(plan, write)

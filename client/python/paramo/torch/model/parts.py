@@ -19,6 +19,10 @@ class DenseTensors(Mapping[str, Tensor]):
     It avoids `state_dict`, which would download the tables. Each access looks
     the tensor up again, because modules reassign buffers. A parameter keeps its
     name if pruning or a parametrization has moved it.
+
+    Attributes:
+        places: the dict and the key of each tensor.
+        parameters: as they were at the construction.
     """
 
     def __init__(self, model: nn.Module) -> None:
@@ -29,7 +33,7 @@ class DenseTensors(Mapping[str, Tensor]):
             for held, key in private.saved_tensors(module)
             if held[key] is not None and id(held[key]) not in by_handle
         }
-        self._parameters = {
+        self.parameters = {
             name: held[key]
             for name, (held, key) in self.places.items()
             if isinstance(held[key], nn.Parameter)
@@ -40,7 +44,7 @@ class DenseTensors(Mapping[str, Tensor]):
         try:
             return held[key]
         except KeyError:
-            return self._parameters[name]
+            return self.parameters.get(name)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.places)

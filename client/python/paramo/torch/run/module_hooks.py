@@ -30,7 +30,6 @@ class ModuleHooks:
         self._state = state
         self._placement = placement
         self._names = state.model.parts.names
-        self._tensors = state.model.parts.tensors
         self._loaded = set[str]()
         self._tables = state.pipeline.tables
         model = state.model.module
@@ -43,12 +42,8 @@ class ModuleHooks:
             if keys := {k: self._names[x] for k, x in own if x in self._names}:
                 hook = WeakHook(self._count_parameters, keys)
                 cleanup.enter_context(private.add_load_hook(module, hook))
-            prefix = f"{plain_names[path]}.".lstrip(".")
-            saved = (key for _, key in private.saved_tensors(module))
-            if keys := {
-                x: prefix + x for x in saved if prefix + x in self._tensors
-            }:
-                hook = WeakHook(self._note_tensors, weakref.ref(module), keys)
+            if private.saved_tensors(module):
+                hook = WeakHook(self._note_tensors, weakref.ref(module))
                 cleanup.enter_context(private.add_load_hook(module, hook))
         if state.records_origin:
             hook = WeakHook(self._after_save)
@@ -85,19 +80,18 @@ class ModuleHooks:
     def _note_tensors(
         self,
         module: weakref.ref[nn.Module],
-        keys: dict[str, str],
         state: Any,
         prefix: str,
         metadata: Any,
         *_: Any,
     ) -> None:
+        if (layer := module()) is None:
+            return
+        keys = (key for _, key in private.saved_tensors(layer))
         loaded = {x: state[prefix + x] for x in keys if prefix + x in state}
         assigns = bool(metadata.get("assign_to_params_buffers"))
-        if loaded and (owner := module()) is not None:
-            with self._state.exports.before_load(owner, loaded, assigns):
-                found = (self._tensors[keys[x]] for x in loaded)
-                if tensors := [x for x in found if x is not None]:
-                    self._placement.note_load(tensors)
+        if tensors := self._state.last_step.note_load(layer, loaded, assigns):
+            self._placement.note_load(tensors)
 
 
 class WeakHook:

@@ -48,9 +48,9 @@ from paramo.torch.run.ending import (
     reason_of,
 )
 from paramo.torch.run.epochs import EpochSchedule
-from paramo.torch.run.exports import Exports
 from paramo.torch.run.interrupts import DeferredInterrupt, protected
 from paramo.torch.run.job_listing import JobListing
+from paramo.torch.run.last_step import LastStep
 from paramo.torch.run.loads import PlainState, load_state
 from paramo.torch.run.module_hooks import ModuleHooks
 from paramo.torch.run.periodic import PeriodicSaves
@@ -132,7 +132,7 @@ class Run(Generic[P]):
             JobListing(cluster, name, policy.has_tables),
             StopRequest(), Decision(facts, optimizer, progress),
             EpochSchedule(optimizer, extras),
-            Exports(model, optimizer),
+            LastStep(model, optimizer),
         )  # fmt: skip
         self.recorder = RunRecorder(self.state, model) if model else None
         self.role: RunRole | None = None
@@ -201,7 +201,7 @@ class Run(Generic[P]):
         open_runs.note_training(self, holds=state.model is not None)
         state.timing.use(self.job)
         self.pipeline.steps.catch_up()
-        state.exports.before_step()
+        state.last_step.before_step()
         self.placement.before_step()
         if state.decision.is_open:
             state.decision.close()
@@ -209,10 +209,7 @@ class Run(Generic[P]):
             self.recorder.before_step(lambda: self.placement.team)
         step = step._replace(counted=state.timing.take_examples(step.examples))
         with self._naming_errors(), DeferredInterrupt():
-            try:
-                outcome = self._stepper.take(step)
-            finally:
-                state.exports.after_step()
+            outcome = self._stepper.take(step)
         loss = outcome.result if step.loss is None else step.loss
         state.timing.after_step(loss, step.counted)
         if outcome.warning:
@@ -371,7 +368,7 @@ class Run(Generic[P]):
         if recorder and state.epochs.start:
             state.epochs.catch_up(self.batches.epoch, recorder.steps)
         state.decision.note_start(state.extras.get("scheduler"))
-        state.exports.begin()
+        state.last_step.begin()
         process.note_start(state.cluster, state.name)
         holds = bool(state.label) or state.policy.saves_together
         open_runs.add(self, shared, process.place_of(state.cluster), holds)
@@ -395,7 +392,7 @@ class Run(Generic[P]):
     def _save_together(self, ending: Ending) -> None:
         if self.state.policy.has_tables and not self.state.cluster.closed:
             Link(self.state.cluster).settle()
-        with self.state.exports.undone():
+        with self.state.last_step.storable():
             self.placement.flush(is_stopping=ending.purpose is Purpose.STOP)
             self.saver.save(ending.purpose)
 
@@ -404,7 +401,7 @@ class Run(Generic[P]):
         here, because `_save_last` follows."""
         self.pipeline.steps.abandon()
         with (
-            self.state.exports.undone(),
+            self.state.last_step.storable(),
             self.placement.after_error(error) if error else _AS_IS,
         ):
             try:

@@ -37,12 +37,12 @@ class Change(float, enum.Enum):
 
 
 class Changes(NamedTuple):
-    """Describes the loads and writes since the last step, without an export.
+    """Describes the loads and writes since the last step that can be stored.
 
     Attributes:
         differ: the module lacks the dense layers that an automatic save takes.
             The program may have undone a change, or the servers may have it.
-        written: the parameters that are known to have been written.
+        written: the tensors that are known to have been written.
         has_rows: a load has included tables, which take a load at once.
         is_lost: no copy of the last step's dense layers is left.
         non_finite: a changed parameter that the servers would refuse.
@@ -56,22 +56,18 @@ class Changes(NamedTuple):
     non_finite: str = ""
 
 
-class Export(NamedTuple):
-    """Describes what remains of an export once `Exports` has undone it.
+class LeftOut(NamedTuple):
+    """Describes the part of the module that the stored model cannot hold.
 
     Attributes:
-        has_removed_layers: writes may have folded these layers into others.
-        merged: the written parameters of which the worker has no copy, if
-            layers are gone.
-        rewritten: the exported parameters whose values do not follow from the
-            trained ones, so that the program has also written them.
-        unfused: the written parameters that have their earlier values again.
+        names: of the tensors for which a save has the trained values instead,
+            or nothing.
+        lost: those of them whose trained values were overwritten in place,
+            and of which the worker has no copy.
     """
 
-    has_removed_layers: bool = False
-    merged: tuple[str, ...] = ()
-    rewritten: tuple[str, ...] = ()
-    unfused: tuple[str, ...] = ()
+    names: tuple[str, ...] = ()
+    lost: tuple[str, ...] = ()
 
 
 class Obstacle(enum.Enum):
@@ -131,7 +127,7 @@ class SaveFacts(NamedTuple):
     is_connected: bool = True
     is_leader: bool = True
     has_peers: bool = False
-    export: Export = Export()
+    left_out: LeftOut = LeftOut()
     changes: Changes = Changes()
     refusal: FailedPrecondition | None = None
     obstacle: Obstacle | None = None

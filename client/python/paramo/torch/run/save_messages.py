@@ -12,10 +12,6 @@ NEEDS_ONE_WORKER = (
     "loaded or written after the last step. The cluster holds that step, until "
     "the next step or close() stores them"
 )
-UNTRAINED = (
-    "this worker has taken no step, so close() does not store the weights that "
-    "it has loaded"
-)
 ENDS_WITH_LOAD = (
     "the run ends without close(), but the cluster holds the weights that were "
     "loaded after the last step, and not that step's, because a load that "
@@ -32,8 +28,28 @@ LOAD_OVERTAKEN = (
     "Load the same state on all workers, once they have all finished training"
 )
 _ROWS = "; the tables hold the rows that any worker wrote last"
-_EXPORT_LATER = "Export the model after close(), or export a copy"
-_NAMES_MAX = 8
+_CAUSE = (
+    "The stored model keeps the names, shapes and types with which it was "
+    "trained, so it cannot hold a narrowing cast, quantization, fusing, or a "
+    "new or removed tensor"
+)
+_REMEDY = (
+    "export a copy of the module, or export after close(). Make pruning or a "
+    "parametrization permanent with prune.remove or remove_parametrizations, "
+    "and add tensors before distribute"
+)
+
+
+def untrained(names: Sequence[str]) -> str:
+    return (
+        "this worker has taken no step, so close() does not store the weights "
+        f"that it has loaded or written: {_listed(names)}"
+    )
+
+
+def not_stored(names: Sequence[str]) -> str:
+    """Completes a message that gives the cause."""
+    return f". Left out: {_listed(names)}" if names else ""
 
 
 def overtaken(has_tables: bool) -> str:
@@ -71,26 +87,29 @@ def step_overwritten(steps: int) -> str:
     )
 
 
-def written_in_export(names: Sequence[str]) -> str:
+def left_out(names: Sequence[str]) -> str:
     return (
-        f"the program has both written and exported {_listed(names)} after the "
-        "last step. The cluster keeps the trained values, and not the written "
-        f"ones. {_EXPORT_LATER}"
+        "the cluster keeps the trained weights, and not the module's "
+        f"{_listed(names)}. {_CAUSE}. To avoid this warning, {_REMEDY}"
     )
 
 
-def fusion_left_out(names: Sequence[str]) -> str:
-    return (
-        f"{_fusion(names)} The cluster keeps the trained values, and not the "
-        f"written ones. {_EXPORT_LATER}"
+def version_would_differ(name: str, names: Sequence[str]) -> FailedPrecondition:
+    return FailedPrecondition(
+        f"a version would lack the module's {_listed(names)}. {_CAUSE}",
+        action=f"publish model {name}",
+        hint=f"publish before that change; or {_REMEDY}",
     )
 
 
-def fusion_not_stored(names: Sequence[str], steps: int) -> str:
-    return (
-        f"{_fusion(names)} This worker has no copy of the trained values, so "
-        f"it does not store the dense layers of step {steps}. The cluster "
-        f"keeps their last save, if there is one. {_EXPORT_LATER}"
+def overwritten(names: Sequence[str], steps: int) -> FailedPrecondition:
+    return FailedPrecondition(
+        f"this worker cannot store the dense layers of step {steps}, because "
+        f"the program has overwritten {_listed(names)} in place and has "
+        "changed the module's structure, as fusing does. The cluster keeps a "
+        "peer's dense layers or the last save",
+        action="save the model",
+        hint="export a copy of the module, or export after close()",
     )
 
 
@@ -120,18 +139,19 @@ def not_publishable(name: str) -> FailedPrecondition:
         "this worker's parameters are not the cluster's: they were changed "
         "after the last step, or the model was replaced",
         action=f"publish model {name}",
-        hint="call publish() directly after step()",
+        hint="call publish() directly after step(); or make the change on all "
+        "workers, and call cluster.models.publish after close()",
     )
 
 
-def _fusion(names: Sequence[str]) -> str:
-    return (
-        f"after the last step, the program has written {_listed(names)} in "
-        "place and has removed layers, as fusing does."
+def outvoted(name: str, winner: int) -> FailedPrecondition:
+    return FailedPrecondition(
+        "the workers have loaded or written different weights after their last "
+        f"step, and the new version has those of worker {winner}",
+        action=f"publish model {name}",
+        hint="load the same state on all workers, and publish again",
     )
 
 
 def _listed(names: Sequence[str]) -> str:
-    more = len(names) - _NAMES_MAX
-    shown = ", ".join(names[:_NAMES_MAX]) or "weights"
-    return f"{shown} and {more} more" if more > 0 else shown
+    return ", ".join(names) or "weights"

@@ -14,7 +14,6 @@ from paramo.torch.run import save_messages as texts
 from paramo.torch.run.facts import Kind
 from paramo.torch.run.save_facts import (
     Change,
-    Changes,
     Obstacle,
     Peers,
     Purpose,
@@ -32,7 +31,7 @@ NO_LAYERS = 0.5  # a priority below each `Change`
 class Content(enum.Enum):
     NOTHING = enum.auto()
     LAST_STEP = enum.auto()  # without the loads and writes since that step
-    MODULE = enum.auto()  # as it is, once an export is undone
+    MODULE = enum.auto()  # as it is, except for what is left out
 
 
 @dataclass(frozen=True)
@@ -41,7 +40,8 @@ class SavePlan:
 
     Attributes:
         uploads: the servers first get the changed dense parameters.
-        error: the call raises this error, and stores nothing.
+        error: the call raises this error, and stores nothing. A worker that
+            abstains first attends the save.
         abstains: the worker attends the save, so that a peer can make it.
     """
 
@@ -76,7 +76,6 @@ class SavePlan:
 
 def decide_save(facts: SaveFacts) -> SavePlan:
     """Returns the plan. Further facts never make it store more."""
-    facts = _with_merged_layers(_without_undone_writes(facts))
     if not _is_due(facts):
         plan = _without_save(facts)
     elif facts.purpose not in REQUESTS:
@@ -89,39 +88,11 @@ def decide_save(facts: SaveFacts) -> SavePlan:
         plan = _with_refusal(plan, facts.refusal)
     if plan.stores and facts.obstacle:
         plan = _with_obstacle(plan, facts.obstacle)
-    if plan.stores and facts.export.merged and facts.kind is not Kind.SERVERS:
-        plan = _without_fused_layers(facts)
+    if plan.stores and facts.left_out.names:
+        plan = _with_left_out(plan)
     if plan.stores and facts.purpose in REQUESTS:
         plan = _with_peers(plan)
-        if facts.export.rewritten:
-            plan = plan.warning(texts.written_in_export(facts.export.rewritten))
-        if facts.export.unfused:
-            plan = plan.warning(texts.fusion_left_out(facts.export.unfused))
     return _with_ending(plan)
-
-
-def _without_undone_writes(facts: SaveFacts) -> SaveFacts:
-    """A parameter's version still shows a write that `Exports` has undone."""
-    changes = facts.changes
-    is_undone = set(changes.written) <= set(facts.export.unfused)
-    if changes.kind is Change.WRITE and facts.export.unfused and is_undone:
-        return facts._replace(changes=Changes())
-    return facts
-
-
-def _with_merged_layers(facts: SaveFacts) -> SaveFacts:
-    """Counts the writes that only the export may have seen."""
-    changes = facts.changes
-    if not facts.export.merged:
-        return facts
-    written = dict.fromkeys(changes.written + facts.export.merged)
-    changes = changes._replace(
-        kind=Change.WRITE,
-        differ=True,
-        written=tuple(written),
-        is_lost=facts.kind is not Kind.SERVERS,
-    )
-    return facts._replace(changes=changes)
 
 
 def _is_due(facts: SaveFacts) -> bool:
@@ -145,8 +116,9 @@ def _is_due(facts: SaveFacts) -> bool:
 def _without_save(facts: SaveFacts) -> SavePlan:
     changes = facts.changes
     is_close = facts.purpose is Purpose.CLOSE and facts.is_connected
-    drops_load = is_close and changes.kind is Change.LOAD and changes.differ
-    return SavePlan(facts, Content.NOTHING, notice=texts.UNTRAINED * drops_load)
+    names = changes.written * changes.differ + facts.left_out.names
+    notice = texts.untrained(names) if is_close and names else ""
+    return SavePlan(facts, Content.NOTHING, notice=notice)
 
 
 def _automatic(facts: SaveFacts) -> SavePlan:
@@ -178,32 +150,36 @@ def _requested_on_servers(facts: SaveFacts) -> SavePlan:
         return SavePlan(facts, Content.MODULE, uploads)
     if not facts.is_open:
         return _last_step(facts)
-    if _may_be_fused(facts):
-        return _last_step(facts).warning(texts.fusion_left_out(changes.written))
     if purpose is Purpose.CLOSE or not facts.has_peers:
         return _uploading(facts)
     # Only `close` can wait until the peers have stopped training.
     if not changes.differ:
         return SavePlan(facts, Content.MODULE)
-    if changes.kind is Change.USUAL:
-        return _last_step(facts)
     if purpose is Purpose.PUBLISH:
         return _refused(facts, texts.not_publishable(facts.name))
+    if changes.kind is Change.USUAL:
+        return _last_step(facts)
     return _last_step(facts).warning(texts.NEEDS_ONE_WORKER)
 
 
-def _without_fused_layers(facts: SaveFacts) -> SavePlan:
-    """Fused weights beside the removed layers would be no trained model."""
-    plan = SavePlan(facts, Content.NOTHING, abstains=True)
+def _with_left_out(plan: SavePlan) -> SavePlan:
+    """A version is refused, and any other request names what it leaves out."""
+    facts = plan.facts
+    names, lost = facts.left_out
     if facts.purpose is Purpose.PUBLISH:
-        return replace(plan, error=texts.not_publishable(facts.name))
-    merged = facts.export.merged
-    return plan.warning(texts.fusion_not_stored(merged, facts.steps))
-
-
-def _may_be_fused(facts: SaveFacts) -> bool:
-    is_written = facts.changes.kind is Change.WRITE and facts.changes.differ
-    return is_written and facts.export.has_removed_layers
+        error = texts.version_would_differ(facts.name, names)
+        # Only `inspect` tells the other ranks that they must refuse too.
+        is_awaited = facts.kind is Kind.EXTERNAL
+        return replace(_refused(facts, error), abstains=is_awaited)
+    if lost and facts.kind is not Kind.SERVERS:
+        # Fused weights beside the removed layers would be no trained model.
+        error = texts.overwritten(lost, facts.steps)
+        plan = SavePlan(facts, Content.NOTHING, abstains=True)
+        if facts.purpose in REQUESTS:
+            return replace(plan, error=error)
+        return plan.warning(error.message)
+    is_told = facts.purpose in REQUESTS or _ends_without_close(facts)
+    return plan.warning(texts.left_out(names)) if is_told else plan
 
 
 def _last_step(facts: SaveFacts) -> SavePlan:
@@ -220,7 +196,8 @@ def _uploading(facts: SaveFacts) -> SavePlan:
     error = texts.non_finite_change(facts.changes.non_finite)
     if facts.purpose in MID_RUN_REQUESTS:
         return _refused(facts, error)
-    return _last_step(facts).warning(error.message)
+    names = texts.not_stored(facts.changes.written)
+    return _last_step(facts).warning(error.message + names)
 
 
 def _refused(facts: SaveFacts, error: FailedPrecondition) -> SavePlan:
@@ -256,27 +233,35 @@ def _with_peers(plan: SavePlan) -> SavePlan:
     has_tables = facts.has_tables and facts.kind is not Kind.EXTERNAL
     if peers is Peers.TRAINED_ON:
         return plan.warning(texts.trained_on(rank))
+    if peers is Peers.OUTVOTED and facts.purpose is Purpose.PUBLISH:
+        if own > Change.NONE:  # the version has a peer's weights
+            return _refused(facts, texts.outvoted(facts.name, rank))
     if peers in (Peers.OVERTAKEN, Peers.OUTVOTED) and plan.uploads:
         plan = replace(plan, content=Content.LAST_STEP, uploads=False)
+    names = texts.not_stored(facts.changes.written)
     if peers is Peers.OVERTAKEN and own > Change.USUAL:
         if facts.changes.has_rows and facts.kind is Kind.SERVERS:
-            return plan.warning(texts.LOAD_OVERTAKEN)
-        return plan.warning(texts.overtaken(has_tables))
+            return plan.warning(texts.LOAD_OVERTAKEN + names)
+        return plan.warning(texts.overtaken(has_tables) + names)
     has_yielded = own <= Change.USUAL and own < other
-    if (peers is Peers.OUTVOTED and not has_yielded) or (
-        peers is Peers.PREVAILED and other > Change.USUAL
-    ):
+    if peers is Peers.OUTVOTED and not has_yielded:
+        return plan.warning(texts.conflict(rank, has_tables) + names)
+    if peers is Peers.PREVAILED and other > Change.USUAL:
         return plan.warning(texts.conflict(rank, has_tables))
     return plan
+
+
+def _ends_without_close(facts: SaveFacts) -> bool:
+    is_end = facts.purpose in DEPARTURES and facts.purpose is not Purpose.LEAVE
+    is_saved = facts.is_connected and facts.kind is not Kind.EXTERNAL
+    return is_end and is_saved and facts.has_trained
 
 
 def _with_ending(plan: SavePlan) -> SavePlan:
     """Says what becomes of the changes of a run that ends without `close`."""
     facts = plan.facts
     changes = facts.changes
-    is_told = facts.purpose in DEPARTURES and facts.purpose is not Purpose.LEAVE
-    is_told &= facts.is_connected
-    if not (is_told and facts.has_trained) or facts.kind is Kind.EXTERNAL:
+    if not _ends_without_close(facts):
         return plan
     if changes.has_rows:
         return plan.warning(texts.ENDS_WITH_LOAD)

@@ -46,7 +46,7 @@ class Saver:
         self._yielded_at = 0  # the count of steps; of `yield_to_next_run`
 
     def save(self, purpose: Purpose) -> None:
-        with self._state.exports.undone(), self._state.timing.saving():
+        with self._state.last_step.storable(), self._state.timing.saving():
             plan = self._prepare(purpose)
             if plan.takes_part and self._state.model:
                 outcome = self.placement.elect(plan, lambda: self._write(plan))
@@ -58,17 +58,15 @@ class Saver:
         because the buffers belong to all of them."""
         is_open = self in registry(self._state.cluster).savers
         others = [x for x in self._savers() if is_open and x is not self]
-        with self._state.exports.undone():
+        with self._state.last_step.storable():
             plans = [x._prepare(Purpose.CHECKPOINT) for x in others]
             self.save(Purpose.CHECKPOINT)
-        if self._state.model and self._state.model.dense != "servers":
-            self._state.exports.accept_writes()
         for plan in plans:
             _report(plan)
 
     def save_last(self, purpose: Purpose) -> None:
         """Saves without the peers, in a run whose other saves need them."""
-        with self._state.exports.undone():
+        with self._state.last_step.storable():
             plan = self.placement.last_plan = decide_save(self._facts(purpose))
             plan = _with_outcome(plan, self.placement.save_last())
         _report(plan)
@@ -88,7 +86,7 @@ class Saver:
 
     def withholds_changes(self) -> bool:
         """Returns whether a stop's save would lack a load or a write."""
-        with self._state.exports.undone():
+        with self._state.last_step.storable():
             plan = decide_save(self._facts(Purpose.STOP))
         return plan.facts.changes.differ and plan.content is not Content.MODULE
 
@@ -108,7 +106,7 @@ class Saver:
     ) -> Publishing:
         """Saves all optimizers of the model, and waits for the cut."""
         tensors = model.parts.tensors
-        with self._state.exports.undone(), self._state.timing.saving():
+        with self._state.last_step.storable(), self._state.timing.saving():
             had_overflowed = overflowed(tensors, tensors)
             publishing = self._publish(model, request, timeout)
             is_repaired = had_overflowed and not overflowed(tensors, tensors)
@@ -156,7 +154,7 @@ class Saver:
         start = state.decision.plan.facts
         steps = state.pipeline.steps.count
         has_stepped = steps > (0 if purpose in REQUESTS else self._yielded_at)
-        with state.exports.undone() as export:
+        with state.last_step.storable() as left_out:
             facts = SaveFacts(
                 state.name,
                 start.kind,
@@ -167,7 +165,7 @@ class Saver:
                 is_periodic=bool(state.periodic.every),
                 is_open=any(x.state is state for x in state.model_runs()),
                 is_connected=not state.cluster.closed,
-                export=export,
+                left_out=left_out,
             )
             facts = self.placement.describe(facts)
         return facts._replace(steps=state.progress.steps)
@@ -183,7 +181,8 @@ class Saver:
             plan = decide_save(plan.facts._replace(refusal=state.guard.error()))
         if plan.takes_part:
             plan = decide_save(self.placement.inspect(plan.facts))
-        if plan.error:
+        is_awaited = plan.abstains and purpose is not Purpose.PUBLISH
+        if plan.error and not is_awaited:
             raise plan.error
         if plan.uploads:
             plan = _with_outcome(plan, self.placement.upload(plan))
@@ -211,3 +210,5 @@ def _report(plan: SavePlan) -> None:
     is_failing = plan.facts.purpose not in REQUESTS
     for warning in plan.warnings:
         (warn_while_failing if is_failing else warn)(warning)
+    if plan.error:
+        raise plan.error

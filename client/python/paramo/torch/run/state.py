@@ -14,8 +14,8 @@ from paramo.torch.model.finite import SaveGuard
 from paramo.torch.registry import registry
 from paramo.torch.run.decision import Decision
 from paramo.torch.run.epochs import EpochSchedule
-from paramo.torch.run.exports import Exports
 from paramo.torch.run.job_listing import JobListing
+from paramo.torch.run.last_step import LastStep
 from paramo.torch.run.periodic import PeriodicSaves
 from paramo.torch.run.stop_request import StopRequest
 from paramo.torch.run.timing import Timing
@@ -83,7 +83,7 @@ class RunState:
     stop: StopRequest
     decision: Decision
     epochs: EpochSchedule
-    exports: Exports
+    last_step: LastStep
 
     def model_runs(self) -> list[Any]:
         """Returns the model's open runs, one for each optimizer."""

@@ -218,7 +218,9 @@ class Stepper:
         outcome.is_done = True
 
     def _count(self, outcome: Outcome) -> None:
-        if outcome.is_refused or not outcome.is_done:
+        counts = outcome.is_done and not outcome.is_refused
+        self._state.last_step.after_step(counts)
+        if not counts:
             return self._placement.skip()
         # A scheduler checks that the wrapped optimizer has stepped.
         vars(self._state.optimizer)[HAS_STEPPED] = True

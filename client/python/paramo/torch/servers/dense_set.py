@@ -265,6 +265,9 @@ class DenseSet:
     def refresh(self) -> None:
         self.pull().accept()
 
+    def bases(self) -> dict[Tensor, Tensor]:
+        return {parameter: x.base for parameter, x in self.remotes.items()}
+
     def modified(self) -> set[RemoteParameter]:
         return find_modified(self.remotes.values())
 

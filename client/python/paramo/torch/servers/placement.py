@@ -36,8 +36,8 @@ from paramo.torch.run.save_plan import MID_RUN_REQUESTS, SavePlan
 from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, Step, Verdict
 from paramo.torch.run.stop_request import RunStopped
+from paramo.torch.servers.change_upload import ChangeUpload
 from paramo.torch.servers.dense_set import DenseSet
-from paramo.torch.servers.late_changes import LateChanges
 from paramo.torch.servers.meeting import Meeting
 from paramo.torch.servers.pace import JobPace
 from paramo.torch.servers.publishing import StepClaim
@@ -71,7 +71,9 @@ class OnServers(Placement):
         self._startup = Startup(state, dense)
         self._saves = Saves(state, dense.naming.is_first)
         self._checks = StepChecks(state, dense)
-        self._changes = LateChanges(state, dense)
+        self._changes = ChangeUpload(state, dense)
+        state.last_step.bases = dense.bases
+        state.last_step.all_bases = self._all_bases
         self._residuals = state.model and Residuals(state.model, dense)
         self._claim = state.model and StepClaim(state.model)
         self._pace: JobPace | None = None
@@ -291,18 +293,19 @@ class OnServers(Placement):
 
     def save(self) -> None:
         """Saves what belongs to the dense parameters on the servers."""
-        assert self._saves.buffers is not None
+        last_step = self._state.last_step
         with contextlib.suppress(Superseded):
             check = self._changes.check_of_save()
-            self._saves.buffers.remember()
-            self._saves.save(check)
+            last_step.note_saved_buffers()
+            self._saves.save(check, last_step.lost())
         self.dense.report_upload()  # a cast hides that a load is complete
 
     def save_last_step(self) -> None:
-        buffers = self._saves.buffers
-        assert buffers is not None
-        with contextlib.suppress(Superseded), buffers.at_last_step():
-            self._saves.save(self._changes.check_of_save(), buffers.others())
+        with (
+            contextlib.suppress(Superseded),
+            self._state.last_step.earlier_buffers() as unknown,
+        ):
+            self._saves.save(self._changes.check_of_save(), unknown)
 
     def blocks(self, cluster: Cluster) -> bool:
         is_alone = self._job is not None and self.team.size == 1
@@ -341,9 +344,9 @@ class OnServers(Placement):
         servers still apply."""
         is_interrupted = self._is_in_flight and not isinstance(error, Exception)
         has_saved = preemption.has_saved() or isinstance(error, RunStopped)
-        is_whole = is_interrupted or has_saved
-        buffers = None if is_whole else self._saves.buffers
-        with buffers.at_last_step() if buffers else contextlib.nullcontext():
+        with contextlib.ExitStack() as stack:
+            if not (is_interrupted or has_saved):
+                stack.enter_context(self._state.last_step.earlier_buffers())
             yield
 
     def follow_load(self) -> None:
@@ -352,7 +355,7 @@ class OnServers(Placement):
         if any(rows.was_loaded for rows in tables):
             self._startup.settle()
         if sum(rows.take_load() for rows in tables):
-            with self._state.exports.undone():
+            with self._state.last_step.storable():
                 if self.dense.upload_changes():
                     self._changes.after_load_of_tables()
                     if self._saves.is_chosen():
@@ -436,6 +439,12 @@ class OnServers(Placement):
         if isinstance(team, JobTeam) and (checks.averaged or checks.clipped):
             team.post_step()
         return not (checks.averaged and self._averaged_workers > assigners)
+
+    def _all_bases(self) -> dict[Tensor, Tensor]:
+        bases = self.dense.bases()
+        for run in self._state.model_runs() if self._state.model else ():
+            bases |= run.state.last_step.bases()
+        return bases
 
     def _save_whole(self) -> None:
         if model := self._state.model:

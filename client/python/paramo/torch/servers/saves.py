@@ -25,7 +25,6 @@ from paramo.torch.run.heartbeat import RunHeartbeat
 from paramo.torch.run.periodic import Premature, StateAfterStep
 from paramo.torch.run.plan import StartPlan
 from paramo.torch.run.state import RunState
-from paramo.torch.servers.buffers import SteppedBuffers
 from paramo.torch.servers.save_leader import SaveLeader
 from paramo.torch.servers.schedule_note import ScheduleNote
 from paramo.torch.team import team_of
@@ -57,7 +56,6 @@ class Saves:
         self._extras_record = EXTRAS + ("first" if is_first else state.name)
         self.note = ScheduleNote(self._cluster, self._extras_record)
         self.statistics = FiniteStatistics(model.parts.tensors if model else {})
-        self.buffers = SteppedBuffers(model.parts) if model else None
         self._missed = 0
         self._are_extras_due = False
         self._is_clock_due = False  # the last save has another job's clock
@@ -175,9 +173,8 @@ class Saves:
             self._extras.follow(data, noted, steps - missed, steps)
 
     def after_step(self) -> None:
-        if self._model and self.buffers:
+        if self._model:
             self._model.values.forget_loads()
-            self.buffers.remember()
 
     def save_clock(self) -> None:
         """Saves between two iterations, after rounds that were not steps."""

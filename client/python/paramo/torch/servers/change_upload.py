@@ -13,13 +13,11 @@ makes that write again.
 from __future__ import annotations
 
 import zlib
-from collections import Counter
 from collections.abc import Callable, Iterable
 
 from torch import Tensor
 
 from paramo.internal import Link
-from paramo.torch import private
 from paramo.torch.model.store import Check
 from paramo.torch.model.writer import Superseded
 from paramo.torch.run.save_facts import Change, Changes, Outcome, Peers
@@ -35,8 +33,8 @@ from paramo.torch.tensor.samples import exact_checksum
 Checksums = dict[RemoteParameter, int]
 
 
-class LateChanges:
-    """Tracks the changes since the last step. The next step would upload them.
+class ChangeUpload:
+    """Uploads the changes since the last step, in agreement with the peers.
 
     A peer has stepped since a change if a tensor on the servers differs from
     what this worker saw: at the tensor's load, or else in its last step.
@@ -49,33 +47,20 @@ class LateChanges:
         store = state.model.store if state.model else None
         name = "first" if dense.naming.is_first else state.name
         self._claims = ChangeClaims(store, name)
-        self._has_load = False
+        self._last_step = state.last_step
         self._has_rows = False  # the load has reached the servers with tables
         self._seen: Checksums = {}
         self._for_load: Checksums = {}  # of the tensors that it has yet to load
         self._steps = 0  # the model's, after this worker's last step
-        self._versions: dict[RemoteParameter, int] = {}  # at that step
-        self._writes = Counter[RemoteParameter]()  # the steps that found one
 
     def begin(self) -> None:
         self._claims.begin()
 
     def after_upload_of_step(self) -> None:
-        """Learns the usual writes. A clamp through `data` keeps the version,
-        and changes values only in some steps."""
         dense = self._dense
-        before = self._versions
-        versions = private.versions(dense.remotes)
-        self._versions = dict(
-            zip(dense.remotes.values(), versions, strict=True)
-        )
-        has_news = dense.uploaded or dense.usual or before != self._versions
-        if before and has_news and not self._has_load:
-            self._writes.update(dense.uploaded)
-            dense.usual = dense.uploaded.union(
-                (x for x, old in before.items() if old != self._versions[x]),
-                (x for x, count in self._writes.items() if count > 1),
-            )
+        self._last_step.note_uploaded(x.parameter for x in dense.uploaded)
+        usual = (x.tensor for x in self._last_step.usual)
+        dense.usual = set(filter(None, map(dense.remotes.get, usual)))
         self._forget()
 
     def after_step(self) -> None:
@@ -83,7 +68,6 @@ class LateChanges:
 
     def before_load(self, tensors: Iterable[Tensor]) -> None:
         """Is called for each module of a load, which needs only one pull."""
-        self._has_load = True
         for remote in filter(None, map(self._dense.remotes.get, tensors)):
             if remote not in self._for_load and self._may_lag():
                 self._for_load = self._read()
@@ -96,33 +80,22 @@ class LateChanges:
         self._after_upload()
 
     def describe(self) -> Changes:
-        modified = self._dense.modified()
-        # `modified` also lists a NaN that the servers have.
-        names = {
-            x: self._dense.naming.key(x.parameter) or x.name
-            for x in self._dense.remotes.values()
-            if x in modified
-            and exact_checksum(x.local()) != exact_checksum(x.base)
-        }
-        kind = Change.LOAD if self._has_load else Change.NONE
-        if names and not self._has_load:
-            is_usual = names.keys() <= self._dense.usual
-            kind = Change.USUAL if is_usual else Change.WRITE
-        refused = (names[x] for x in names if not x.local().isfinite().all())
-        return Changes(
-            kind,
-            bool(names),
-            tuple(names.values()),
-            self._has_rows,
-            non_finite=next(refused, ""),
+        changes = self._last_step.describe()
+        remotes = self._dense.modified() if changes.differ else ()
+        refused = (
+            self._dense.naming.key(x.parameter) or x.name
+            for x in remotes
+            if x.base.isfinite().all() and not x.local().isfinite().all()
+        )
+        return changes._replace(
+            has_rows=self._has_rows, non_finite=min(refused, default="")
         )
 
     def upload(self) -> None:
         """Uploads the changes of a worker without peers."""
-        self._dense.was_loaded |= self._has_load
+        self._dense.was_loaded |= self._last_step.has_load
         self._dense.upload_changes()
-        if self._has_load:  # the next step must not take it for a write
-            self._versions = {}
+        self._last_step.note_state()
         self._forget()
         self._after_upload()
 
@@ -179,7 +152,7 @@ class LateChanges:
             x: exact_checksum(x.local()) for x in self._dense.remotes.values()
         }
         seen = self._checksums_seen()
-        change = Change.LOAD if self._has_load else Change.WRITE
+        change = Change.LOAD if self._last_step.has_load else Change.WRITE
         rank = team_of(self._state.cluster).own_rank
         offer = Claim(change, rank, _combine(own))
         with ClosingPeers(self._state.cluster, offer.priority) as peers:
@@ -220,11 +193,10 @@ class LateChanges:
         remotes = self._dense.modified().union(differing)
         with ModelLoad():
             with self._link.outside_job():
-                self._dense.overwrite(remotes, self._has_load)
+                self._dense.overwrite(remotes, self._last_step.has_load)
             save()
 
     def _forget(self) -> None:
-        self._has_load = False
         self._has_rows = False
         self._seen = {}
         self._for_load = {}

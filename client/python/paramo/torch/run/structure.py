@@ -1,0 +1,114 @@
+"""Compares a module with its stored model, by names, shapes and types alone."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from paramo.torch import private
+from paramo.torch.run.tracked import Place, Tracked, address, has_values
+from paramo.torch.table import selection
+from paramo.torch.tensor import sharded
+
+
+class Structure:
+    """Finds the tensor that the module now has under each stored name.
+
+    Args:
+        tables: each table's weight by its name, with its trained type.
+
+    Attributes:
+        changed: the names of the tensors that were removed, added or reshaped,
+            and of replaced tables. The other tensors may make up for such a
+            change, as in fusing, so their values may not fit the stored model.
+        unfit: the names of the tensors whose type cannot be stored, as after a
+            narrowing cast.
+        present: the module's tensor for each of the others.
+    """
+
+    def __init__(
+        self,
+        module: nn.Module | None,
+        tracked: Iterable[Tracked],
+        tables: Mapping[str, tuple[Tensor, torch.dtype]],
+    ) -> None:
+        self.changed: list[str] = []
+        self.unfit: list[str] = []
+        self.present: dict[Tracked, Tensor] = {}
+        self._places = _list_places(module) if module is not None else {}
+        self._known: set[Tensor] = set()
+        for own in tracked:
+            self._compare(own)
+        for name, (weight, dtype) in tables.items():
+            if self._take(name) is not weight:
+                self.changed.append(name)
+            elif weight.dtype != dtype and weight.itemsize <= dtype.itemsize:
+                self.unfit.append(name)
+        # A layer that the module uses twice has only its first name.
+        self.changed += [
+            name
+            for name, (held, key) in self._places.items()
+            if held[key] not in self._known
+        ]
+
+    def _compare(self, own: Tracked) -> None:
+        tensor, *ties = (self._find(own, name) for name in own.places)
+        if tensor is None or not all(_is_tied(tensor, x) for x in ties):
+            self.changed += own.places
+        elif own.memory is None:  # a sparse tensor, or one of a subclass
+            self.unfit += own.places if tensor is not own.current() else ()
+        elif not _can_store(tensor, own.memory):
+            self.unfit += own.places
+        elif tensor.shape != own.memory.shape:
+            self.changed += own.places
+        else:
+            self.present[own] = tensor
+
+    def _find(self, own: Tracked, name: str) -> Any:
+        if name.startswith("@"):  # the optimizer has it, but not the module
+            return own.tensor
+        held, _ = self._places.get(_plain(name), (None, ""))
+        tensor = self._take(name)
+        if held is own.places[name][0] and sharded.is_sharded(own.tensor):
+            return None if tensor is None else own.current()
+        return tensor
+
+    def _take(self, name: str) -> Any:
+        if (place := self._places.pop(_plain(name), None)) is None:
+            return None
+        held, key = place
+        self._known.add(held[key])
+        return held[key]
+
+
+def _list_places(module: nn.Module) -> dict[str, Place]:
+    names = selection.plain_names(module)
+    return {
+        _plain(f"{names[path]}.{key}".lstrip(".")): (held, key)
+        for path, layer in module.named_modules(remove_duplicate=False)
+        for held, key in private.saved_tensors(layer)
+        if held[key] is not None
+    }
+
+
+def _plain(name: str) -> str:
+    """A `checkpoint_wrapper` changes no tensor, so it may come and go."""
+    return name.replace(f"{private.RECOMPUTED}.", "")
+
+
+def _can_store(tensor: Tensor, stored: Tensor) -> bool:
+    if not has_values(tensor):
+        return False
+    are_floats = tensor.is_floating_point() and stored.is_floating_point()
+    is_wider = are_floats and tensor.itemsize > stored.itemsize
+    return is_wider or tensor.dtype == stored.dtype
+
+
+def _is_tied(first: Tensor, second: Any) -> bool:
+    """A load that assigns gives each name its own tensor, on one memory."""
+    if first is second or not (has_values(first) and has_values(second)):
+        return first is second
+    return first.shape == second.shape and address(first) == address(second)
