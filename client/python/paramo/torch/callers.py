@@ -15,17 +15,14 @@ PyTorch has no hook for these cases:
 - A compiled graph and its guards read the same attribute of a deferred output.
 - A framework's trainer resumes before it puts the model in training mode.
 - A warning shows the program's own line.
-- A generator cannot tell an exception from a `break` in its loop.
 - Some functions of `nn.init` consist of several operators.
 """
 
-import dis
-import gc
 import inspect
 import sys
 import traceback
 from collections.abc import Container, Iterator
-from types import FrameType, TracebackType
+from types import FrameType
 from typing import Any
 
 import torch
@@ -46,25 +43,7 @@ _TRAINING_CALLS = {
     "transformers.trainer": "train",
 }
 _LISTINGS = ("parameters", "named_parameters")
-_POPS = "POP_TOP", "POP_ITER"  # with which `break` drops the loop's iterator
 _NOT_THE_PROGRAM = {"paramo", "torch", *sys.stdlib_module_names}
-
-
-def is_unwinding() -> bool:
-    """Whether an exception is ending the loop whose generator is being closed.
-
-    A function that this generator has called must make the call. Python adds a
-    frame to the traceback before it ends the loops of that frame.
-    """
-    frame: FrameType | None = sys._getframe(2)
-    while frame and frame.f_code.co_flags & inspect.CO_GENERATOR:  # as of tqdm
-        frame = frame.f_back
-    if not frame or dis.opname[frame.f_code.co_code[frame.f_lasti]] in _POPS:
-        return False  # which spares the search through all objects
-    return any(
-        isinstance(x, TracebackType) and x.tb_lasti == frame.f_lasti
-        for x in gc.get_referrers(frame)
-    )
 
 
 def lister() -> str:

@@ -106,18 +106,17 @@ class Iteration:
         self._before_epoch_end = None
         self._replica.earlier_buffers.clear()
 
-    def end_epoch(self, is_complete: bool) -> None:
+    def end_epoch(self) -> None:
         progress = self._replica.progress
-        if is_complete:
-            self.begin()  # later changes belong to the epoch, not to its step
-        if not is_complete or self._replica.epochs.is_unknown():
+        self.begin()  # later changes belong to the epoch, not to its step
+        if self._replica.epochs.is_unknown():
             self._before_epoch_end = replace(progress), self._schedule()
         progress.epoch = progress.epoch + 1
         progress.batch = 0
 
     def reopen_epoch(self) -> None:
-        """Undoes `end_epoch` after an exception, which looks like a `break`, or
-        which may have skipped a change of the rate without `scheduler=`."""
+        """Undoes `end_epoch` after an exception, which may have skipped a
+        change of the rate without `scheduler=`."""
         if self._before_epoch_end:
             progress, schedule = self._before_epoch_end
             if schedule == self._schedule():

@@ -84,6 +84,9 @@ class GroupPace(Pace):
         self._before_read()
         self._checks.skipped_first = False
         self.counted.may_be_share = self._team.read >= {"rank", "size"}
+        if self.counted.unstepped:  # a loop was left in the middle of a step
+            self.abandon_step()
+            self.discard_gradients()
         self.counted.begin(loop, self.keeper, is_counted)
         if is_counted:
             return self._count(loop, epoch)
@@ -103,11 +106,10 @@ class GroupPace(Pace):
         self.counted.after_step(counts=self._member.is_current)
         self.cursor.note_step(WORKERS, is_last=True)
 
-    def end_epoch(self, epoch: int, is_complete: bool) -> None:
-        if is_complete or self._team.is_open:
-            self._iteration.end_epoch(is_complete)
-            self.counted.unstepped = 0
-        if is_complete and self._team.is_open:
+    def end_epoch(self, epoch: int) -> None:
+        self._iteration.end_epoch()
+        self.counted.unstepped = 0
+        if self._team.is_open:
             self._member.saves.end_epoch()
             if not self._checks.steps:  # no update has chosen a leader
                 self._member.is_leader = self._member.group.rank == 0

@@ -12,7 +12,7 @@ from paramo.torch.data.ledger import Keeper
 from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Epoch, Pace
 from paramo.torch.data.position import Position
-from paramo.torch.data.seek import PATIENCE_SECONDS, Seek
+from paramo.torch.data.seek import PATIENCE_SECONDS
 from paramo.torch.messages import warn
 
 
@@ -45,6 +45,8 @@ class CountedLoader:
         """Called for every loop. The count and the ledger ignore each other."""
         progress = self._progress
         self.unstepped = 0
+        if loop.reading.starts_anew:
+            progress.batch = 0
         if self._has_looped:
             return
         self._has_looped = True
@@ -77,7 +79,7 @@ class CountedLoader:
                 "share and repeat its batches. Give it the rank of the worker "
                 "that it replaces, or use a paramo.torch.Sampler"
             )
-        batches = _seek(loop.loader, start, epoch, pace, is_late)
+        batches = _seek(loop, start, epoch, pace, is_late)
         # A joiner does not chase the batches that the run took meanwhile.
         index = max(start, progress.batch)
         lists = iter(lambda: list(itertools.islice(batches, each)), [])
@@ -115,6 +117,7 @@ class CountedLoader:
         before = self._progress.batch_size
         if progress.batch and before not in (0, batch_size):
             loaders.warn_of_batch_size(progress.epoch, before, batch_size)
+            progress.batch = 0
         progress.batch_size = batch_size
         if progress.batch and progress.workers not in (0, self._size):
             loaders.warn_of_workers(
@@ -124,11 +127,12 @@ class CountedLoader:
 
 
 def _seek(
-    loader: Any, count: int, epoch: int, pace: Pace, is_late: bool
+    loop: Loop, count: int, epoch: int, pace: Pace, is_late: bool
 ) -> Iterator[Any]:
-    if count:
-        loaders.warn_if_shuffled(loader)
-    seek = Seek(loader, count)
+    reading = loop.reading
+    if count and not reading.knows_shuffle:
+        loaders.warn_if_shuffled(loop.loader)
+    seek = reading.seek(loop.loader, count - reading.resume_iterator(count))
     wait = PATIENCE_SECONDS if is_late else None
     while (batches := seek.result(wait)) is None:
         wait = 0

@@ -43,6 +43,7 @@ class Feed:
         self._tickets: deque[list[Ticket]] = deque()
         self._synced_at = 0.0
         self._synced_epoch = 0
+        self._starts_anew = False  # as in `Turn`
 
     @property
     def has_begun(self) -> bool:
@@ -56,7 +57,9 @@ class Feed:
         source = self._source = loop.source
         self._cursor.epoch = epoch
         try:
+            self._starts_anew = loop.reading.starts_anew
             self._sync(source, epoch, is_idle=False)
+            self._starts_anew = False
             while (batch := self._next(loop, epoch)) is not _END:
                 for ticket in () if batch is IDLE else self._tickets.popleft():
                     self._cursor.hand_out(ticket)
@@ -208,7 +211,8 @@ class Feed:
         ends = source.ends(ledger, turn) if ledger.data == source.data else {}
         if ends and len(turn.roster.members) > 1:
             ends = self._keeper.share_ends(ledger, ends, turn.epoch) | ends
-        planner.plan(source, self._adapts, ledger, turn._replace(ends=ends))
+        turn = turn._replace(ends=ends, starts_anew=self._starts_anew)
+        planner.plan(source, self._adapts, ledger, turn)
 
     def _store_state(self, source: LoaderSource, claims: set[int]) -> None:
         """Call this after `_change`. The loader has read only the lanes of

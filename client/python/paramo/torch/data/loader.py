@@ -16,6 +16,7 @@ from torch.utils.data import (
 
 from paramo.torch.data.ledger import Lane, Ledger
 from paramo.torch.data.loader_pass import LoaderPass, Point
+from paramo.torch.data.reading import Reading
 from paramo.torch.data.seek import PATIENCE_SECONDS, Seek, has_indices
 from paramo.torch.data.source import Held, Ticket, Turn
 from paramo.torch.messages import warn
@@ -73,9 +74,9 @@ def warn_of_length(epoch: int, before: Iterable[int], now: int) -> None:
 
 def warn_of_batch_size(epoch: int, before: int, now: int) -> None:
     warn(
-        f"epoch {epoch} began with batches of {before} and continues at the "
-        f"same batch number with {now}, so examples are skipped or repeated. "
-        "A paramo.torch.Sampler works with any batch size"
+        f"epoch {epoch} began with batches of {before}, so the loader with "
+        f"batches of {now} repeats it from its start. A paramo.torch.Sampler "
+        "works with any batch size"
     )
 
 
@@ -108,10 +109,9 @@ class LoaderSource:
         first: the batches of this epoch that a stored run has only counted.
     """
 
-    break_ends_epoch = True
-
-    def __init__(self, loader: Any, first: int = 0) -> None:
+    def __init__(self, loader: Any, reading: Reading, first: int = 0) -> None:
         self._loader = loader
+        self._reading = reading
         self._first = first
         self._pass = LoaderPass(loader, has_state(loader), Point(), 0)
         self._opening: list[Any] | None = None  # the point after batch 1
@@ -120,10 +120,11 @@ class LoaderSource:
         self._place: tuple[int, int] | None = None  # of those: claim, offset
         self._is_alone = False
         self._length = length_of(loader)
+        self._batch_size = batch_size_of(loader)
         self.data = {"kind": "loader"}
 
     def ends(self, ledger: Ledger, turn: Turn) -> dict[int, int]:
-        """The number is the lane's next epoch. `break` also ends a lane."""
+        """The number is the lane's next epoch."""
         for lane in ledger.lanes:
             if lane.owner == turn.roster.me:
                 held = turn.held.get(lane.claim)
@@ -142,13 +143,11 @@ class LoaderSource:
         for lane in ledger.lanes:
             begins = turn.ends.get(lane.claim, epoch if lane is own else 0)
             if lane.epoch < begins:
-                lane.epoch = begins
-                lane.offset = 0
-                lane.covers = []
-                lane.state = None
-                lane.give(lane.owner)
+                _restart(lane, begins)
+        if turn.starts_anew:
+            _restart(own, epoch)
         if own.epoch == epoch:
-            self._check_length(own, epoch)
+            self._check_loader(own, epoch)
         epochs = {lane.owner: lane.epoch for lane in ledger.lanes}
         reached = min(epochs.get(member, 0) for member in roster.members)
         if reached > ledger.epoch:
@@ -219,12 +218,17 @@ class LoaderSource:
             if point.offset > max(held.read, 1):  # its steps were lost
                 point = Point()
         self.close()
+        reading = self._reading
+        taken = reading.resume_iterator(held.read)
+        point = Point() if taken else point
         self._pass = LoaderPass(loader, last.has_state, point, held.read)
-        if is_begun and not point.checks:
+        self._pass.start += taken
+        count = held.read - self._pass.start
+        if is_begun and not (point.checks or (count and reading.knows_shuffle)):
             warn_if_shuffled(loader, self._pass.is_restored)
         if last.has_state or not has_indices(loader):
             loader = self._pass
-        self._seek = Seek(loader, held.read - self._pass.start)
+        self._seek = reading.seek(loader, count, last.has_state)
         self._place = (held.lane.claim, held.read)
         self._opening = None
 
@@ -245,28 +249,22 @@ class LoaderSource:
             found.epoch = turn.epoch
             found.offset = self._first
         if found.epoch > turn.epoch:  # it has ended this epoch
-            self._check_length(found, turn.epoch)
-        before = found.key[2:] or [0]
-        now = batch_size_of(self._loader)
-        if found.offset and before[0] not in (0, now):
-            warn_of_batch_size(found.epoch, before[0], now)
-        found.key[2:3] = [now]
+            self._check_loader(found, turn.epoch)
         found.give(roster.me)
         return found
 
-    def _check_length(self, lane: Lane, epoch: int) -> None:
-        """Restarts a lane whose progress is in data of another length."""
-        before = lane.key[3:]
-        now = self._length
-        has_begun = lane.offset or lane.covers or lane.epoch > epoch
-        if now and before and before != [now] and has_begun:
-            warn_of_length(epoch, before, now)
-            lane.epoch = epoch
-            lane.offset = 0
-            lane.covers = []
-            lane.state = None
-            lane.give(lane.owner)
-        lane.key[3:] = [now] if now else []
+    def _check_loader(self, lane: Lane, epoch: int) -> None:
+        """Restarts a lane whose progress is in other batches."""
+        size, length = [*lane.key[2:], 0, 0][:2]
+        is_other = self._length and length not in (0, self._length)
+        has_begun = lane.offset or lane.covers
+        if is_other and (has_begun or lane.epoch > epoch):
+            warn_of_length(epoch, [length], self._length)
+            _restart(lane, epoch)
+        elif has_begun and size not in (0, self._batch_size):
+            warn_of_batch_size(lane.epoch, size, self._batch_size)
+            _restart(lane, lane.epoch)
+        lane.key[2:] = [self._batch_size, *filter(None, [self._length])]
 
     @staticmethod
     def _check_size(ledger: Ledger, size: int) -> None:
@@ -284,3 +282,11 @@ class LoaderSource:
                     f"epoch {lane.epoch} ends without the rest of the loader "
                     f"of worker {lane.key[0]}, which is gone. {_USE_SAMPLER}"
                 )
+
+
+def _restart(lane: Lane, epoch: int) -> None:
+    lane.epoch = epoch
+    lane.offset = 0
+    lane.covers = []
+    lane.state = None
+    lane.give(lane.owner)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from torch import Tensor
 
-from paramo.torch.messages import warn
+from paramo.torch.messages import NEW_RUN, invalid, warn
 from paramo.torch.model.values import decode, encode
 from paramo.torch.private import tree_leaves
 from paramo.torch.step.batch_tensors import tensors_of
@@ -121,10 +121,10 @@ class LoaderPass:
                 before = now
             yield batch
         if offset < self._trained:
-            warn(
-                f"the loader ended after {offset} batches, but {self._trained} "
-                "of this epoch were trained, so the rest of it is skipped. A "
-                "paramo.torch.Sampler keeps its position"
+            raise invalid(
+                f"the loader has ended after {offset} batches, but "
+                f"{self._trained} of this epoch were trained",
+                f"give this worker its earlier data. {NEW_RUN}",
             )
 
     def _note(self, offset: int, checks: list[int]) -> None:

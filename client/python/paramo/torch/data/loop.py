@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from paramo.torch.data.counting import ExampleCounter
-from paramo.torch.data.loader import LoaderSource
+from paramo.torch.data.loader import LoaderSource, index_sampler_of
 from paramo.torch.data.masks import mask_of
+from paramo.torch.data.reading import Reading
 from paramo.torch.data.sampler import DatasetSource, sampler_of
 from paramo.torch.data.source import Source, Ticket
 from paramo.torch.data.stream import Stream, StreamSource
@@ -36,11 +37,14 @@ class Loop:
         self._counter: ExampleCounter | None = None
         self.source: Source
         if isinstance(self.loader, Stream):
+            self.reading = Reading(Stream)  # partitions have their own names
             self.source = StreamSource(self.loader)
         elif sampler := sampler_of(self.loader):
+            self.reading = Reading(getattr(self.loader, "dataset", None))
             self.source = DatasetSource(self.loader, sampler)
         else:
-            self.source = LoaderSource(self.loader, first)
+            self.reading = Reading(self.loader, index_sampler_of(self.loader))
+            self.source = LoaderSource(self.loader, self.reading, first)
             self._counter = ExampleCounter(self.loader)
 
     def note_examples(self, examples: int) -> None:

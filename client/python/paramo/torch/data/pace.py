@@ -89,7 +89,7 @@ class Pace:
     def after_batch(self) -> None:
         """Notes that the loop has asked for its next batch."""
 
-    def end_epoch(self, epoch: int, is_complete: bool) -> None:
+    def end_epoch(self, epoch: int) -> None:
         self._progress.epoch = epoch + 1
 
     def wait(self, epoch: int, is_unfinished: bool) -> Waited:

@@ -14,6 +14,8 @@ def plan(source: Source, adapts: bool, ledger: Ledger, turn: Turn) -> None:
     """Gives out the lanes of `source`, which replaces other data if it may."""
     if ledger.epoch > turn.epoch:
         return
+    if turn.starts_anew and ledger.kind != "stream":
+        _discard_progress(source, ledger, turn)
     if ledger.data != source.data:
         is_loader = ledger.data.get("kind") == "loader"
         has_begun = any(x.offset or not is_loader for x in ledger.lanes)
@@ -33,6 +35,19 @@ def plan(source: Source, adapts: bool, ledger: Ledger, turn: Turn) -> None:
         ledger.clear(ledger.epoch)
         ledger.data = source.data
     source.plan(ledger, turn)
+
+
+def _discard_progress(source: Source, ledger: Ledger, turn: Turn) -> None:
+    """A worker's own loader restarts only its own lane, in `Source.plan`."""
+    if ledger.kind == source.data["kind"] == "loader":
+        return
+    if len(turn.roster.members) > 1 and (ledger.cursor or ledger.lanes):
+        raise invalid(
+            f"the workers have not finished epoch {ledger.epoch}, and this "
+            "loop has another data set than the last one",
+            "pass the same data set object until a loop has run to its end",
+        )
+    ledger.clear(ledger.epoch)
 
 
 def describe(ledger: Ledger) -> dict[str, Any]:

@@ -166,8 +166,6 @@ class DatasetSource:
     consecutive batches. Otherwise each worker cuts its own blocks.
     """
 
-    break_ends_epoch = False
-
     def __init__(self, loader: Iterable[Any], sampler: Sampler) -> None:
         self._loader = loader
         self._sampler = sampler

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent import futures
 from typing import Any
 
@@ -17,27 +17,29 @@ from paramo.torch.data.background import in_background
 PATIENCE_SECONDS = 0.5
 
 
-def _skipping(sampler: Iterable[Any], count: int) -> Iterator[Any]:
+def _skipping(
+    sampler: Iterable[Any], count: int, read: Callable[[Any], Iterator[Any]]
+) -> Iterator[Any]:
     """A generator starts the sampler only when the loader asks for indices."""
-    yield from itertools.islice(sampler, count, None)
+    yield from itertools.islice(read(sampler), count, None)
 
 
-def _without_first(loader: Any, count: int) -> Any:
+def without_first(
+    loader: Any, count: int, read: Callable[[Any], Iterator[Any]]
+) -> Any:
+    """Copies a loader that `has_indices`. `read` iterates over its sampler."""
     loader = copy.copy(loader)
     fields = vars(loader)
     name = "sampler" if fields["batch_sampler"] is None else "batch_sampler"
-    fields[name] = _skipping(fields[name], count)
+    fields[name] = _skipping(fields[name], count, read)
     fields["persistent_workers"] = False
     return loader
 
 
 class Seek:
-    """Skips the indices of a DataLoader. Other loaders load on a thread."""
+    """Loads and discards a loader's first batches, on a thread."""
 
     def __init__(self, loader: Iterable[Any], count: int) -> None:
-        if count and has_indices(loader):
-            loader = _without_first(loader, count)
-            count = 0
         self._iterator = iter(loader)
         self._call: futures.Future[Any] | None = None
         if count:
@@ -54,10 +56,10 @@ class Seek:
 
 
 def has_indices(loader: Any) -> bool:
-    """Whether a `Seek` loads none of the batches that it skips."""
+    """Whether batches can be skipped without loading them."""
     return (
         isinstance(loader, DataLoader)
         and type(loader).__iter__ is DataLoader.__iter__
         and not isinstance(loader.dataset, IterableDataset)
-        and private.IS_TESTED  # `_without_first` replaces read-only fields
+        and private.IS_TESTED  # `without_first` replaces read-only fields
     )

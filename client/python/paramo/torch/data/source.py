@@ -64,6 +64,7 @@ class Turn(NamedTuple):
         is_idle: it has nothing more to read.
         is_between_steps: each batch that the loop has received is in a step.
         ends: the `Source.ends` of this worker and of its peers.
+        starts_anew: the progress is that of a loader which it has left.
     """
 
     roster: Roster
@@ -72,16 +73,15 @@ class Turn(NamedTuple):
     is_idle: bool
     is_between_steps: bool
     ends: Mapping[int, int]
+    starts_anew: bool = False
 
 
 class Source(Protocol):
     """Attributes:
     data: what must not change while an epoch is under way.
-    break_ends_epoch: the next loop begins a new pass.
     """
 
     data: dict[str, Any]
-    break_ends_epoch: bool
 
     def ends(self, ledger: Ledger, turn: Turn) -> dict[int, int]:
         """Returns the worker's finished lanes that the ledger has as open.

@@ -215,8 +215,6 @@ class StreamSource:
     the partitions that have appeared since. Without `follow`, the ledger's
     `cursor` is 1 more than the last epoch that has begun."""
 
-    break_ends_epoch = False
-
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
         self._readers: dict[int, _Reader] = {}  # by claim

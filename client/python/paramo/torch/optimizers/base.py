@@ -103,6 +103,10 @@ class RunOptimizer(torch.optim.Optimizer):
         loop ends when all workers have run out. Of several optimizers, call it
         on the one that steps last.
 
+        An epoch ends only if its loop runs to the end. After a `break` or an
+        exception, the next loop continues the same loader at `position()`, and
+        starts another loader at its beginning.
+
         With dense layers on the workers, a worker without batches waits for the
         others and takes their state. There, a loader without a `Sampler` or a
         `state_dict` is only counted: a worker that joins skips as many batches
@@ -110,16 +114,15 @@ class RunOptimizer(torch.optim.Optimizer):
 
         Args:
             loader: a DataLoader whose `batch_sampler` is a `Sampler`, or a
-                `Stream`; the workers divide these among themselves, and `break`
-                keeps the position. Any other loader is this worker's own, and
-                `break` ends its epoch, whereas an exception keeps the position.
-                `prefetch` goes inside `batches`.
+                `Stream`; the workers divide these among themselves. Any other
+                loader is this worker's own. `prefetch` goes inside `batches`.
             accumulate: yields lists of at most so many batches, each for one
                 step. A list is shorter where the worker's data ends.
 
         Raises:
             InvalidArgument: the data set has changed in the middle of an epoch,
                 or the job's policy drops steps.
+            FailedPrecondition: 20 loops in a row have not advanced the epoch.
         """
         return self._paramo_run.batches.run(loader, accumulate)
 

@@ -4,23 +4,40 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
+from paramo.errors import FailedPrecondition
 from paramo.internal import Link
 from paramo.job import Shard, Shards
 from paramo.torch import open_runs
 from paramo.torch.data.feed import Feed
 from paramo.torch.data.ledger import Ledger
+from paramo.torch.data.loader import LoaderSource
 from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Pace
+from paramo.torch.data.reading import Reading
 from paramo.torch.data.sampler import DatasetSource, Sampler
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import NEW_RUN, say, warn
 from paramo.torch.run import preemption, stopping
-from paramo.torch.run.loop_exit import LoopExit
 from paramo.torch.run.state import RunState
 from paramo.torch.run.stop_request import RunStopped
 from paramo.torch.step.prefetcher import PrefetchedLoader
+
+# So many loops in a row that do not advance the epoch are taken to be endless.
+_STALLS_MAX = 20
+_SHORTEN = (
+    "To end an epoch early, limit the loader inside batches, as in "
+    "optimizer.batches(itertools.islice(loader, 100))"
+)
+
+
+class _Begun(NamedTuple):
+    """A loop's data, with the run's epoch and steps at its start."""
+
+    reading: Reading
+    epoch: int
+    steps: int
 
 
 class Batches:
@@ -36,7 +53,10 @@ class Batches:
         self.feed = Feed(pace, adapts, state.timing.waiting)
         self._has_epoch = state.policy.owns_epoch
         self.has_looped = False
-        self._exit: LoopExit | None = None  # of the latest loop
+        self._latest: Loop | None = None
+        self._unfinished: _Begun | None = None  # its data has the position
+        self._stalls = 0
+        self._has_continued = False
 
     @property
     def epoch(self) -> int:
@@ -81,11 +101,15 @@ class Batches:
         if self._state.policy.handles_sigterm:
             preemption.install()
         self._state.epochs.begin(epoch)
+        was_left = self._follow_unfinished(loop, epoch)
+        begun = _Begun(loop.reading, epoch, progress.steps)
+        if not loop.reading.starts_anew:  # which may yet be refused
+            self._unfinished = begun
+        self._latest = loop
         batches = pace.begin(loop, epoch) or self.feed.run(loop, epoch)
         batches = pace.around(loop, batches)
         pace.is_in_loop = True
         steps = None
-        loop_exit = self._exit = LoopExit()
         try:
             with (
                 stopping.stopping_on_error(self._watched),
@@ -93,20 +117,19 @@ class Batches:
             ):
                 for batch in batches:
                     steps = progress.steps if steps is None else steps
+                    self._unfinished = begun
                     self._state.timing.note_batch(loop.take_examples(batch))
                     yield batch
                     pace.after_batch()
-        except GeneratorExit:
-            # A traceback may have kept this loop alive until after the next.
-            if loop.source.break_ends_epoch and self._exit is loop_exit:
-                if not loop_exit.was_interrupted():
-                    pace.end_epoch(epoch, is_complete=False)
-            raise
         finally:
-            if self._exit is loop_exit:
+            # A variable may have kept this loop alive until after the next.
+            if self._latest is loop:
+                self._latest = None
                 pace.is_in_loop = False
+        self._unfinished = None
         decision = self._state.decision
-        if steps is None and decision.is_open and decision.plan.keeps:
+        is_resumed = was_left or (decision.is_open and decision.plan.keeps)
+        if steps is None and is_resumed:
             say(
                 f"epoch {epoch} has no batches left for this worker, "
                 "so the code after the loop must allow for an empty epoch"
@@ -118,7 +141,36 @@ class Batches:
                 "batches"
             )
         if progress.epoch == epoch:
-            pace.end_epoch(epoch, is_complete=True)
+            pace.end_epoch(epoch)
+
+    def _follow_unfinished(self, loop: Loop, epoch: int) -> bool:
+        """Returns whether an earlier loop has left this epoch unfinished."""
+        left = self._unfinished
+        if left is None or left.epoch != epoch:
+            self._stalls = 0
+            return False
+        is_same = loop.reading.follow(left.reading)
+        has_advanced = is_same and self._progress.steps > left.steps
+        self._stalls = 0 if has_advanced else self._stalls + 1
+        if self._stalls == _STALLS_MAX:
+            self._stalls = 0
+            raise FailedPrecondition(
+                f"{_STALLS_MAX} loops in a row were left early without "
+                f"advancing epoch {epoch}",
+                action="loop over batches",
+                hint="to skip a batch that fails, catch its error inside the "
+                f"loop. {_SHORTEN}",
+            )
+        cause = f"the last loop has left epoch {epoch} unfinished"
+        if not is_same:
+            say(
+                f"{cause}. This loop has another loader, which starts at its "
+                f"beginning in the same epoch. {_SHORTEN}"
+            )
+        elif isinstance(loop.source, LoaderSource) and not self._has_continued:
+            self._has_continued = True
+            say(f"{cause}, so this loop continues it. {_SHORTEN}")
+        return True
 
     def _check_data(self, loop: Loop) -> None:
         """Checks the loader before the first loop."""

@@ -90,9 +90,9 @@ class JobPace(Pace):
             self._skipped_first = False
             warn_of_read_ahead()
 
-    def end_epoch(self, epoch: int, is_complete: bool) -> None:
-        super().end_epoch(epoch, is_complete)
-        if is_complete and self._empty_rounds:
+    def end_epoch(self, epoch: int) -> None:
+        super().end_epoch(epoch)
+        if self._empty_rounds:
             self._save_step()
 
     @explaining_deadlock()
