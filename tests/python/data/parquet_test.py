@@ -43,7 +43,7 @@ def write_job(file: Any, kind: str = "deepfm", **keys: Any) -> None:
     data = {"format": "csv" if "csv" in file else "parquet", "file": file,
             "global_batch": 64, "partition": "contiguous"}
     Path("job.yaml").write_text(json.dumps({
-        "version": 1, "job": "items", "epochs": 2, "workers": 1,
+        "job": "items", "epochs": 2, "workers": 1,
         "data": data | COLUMNS | keys, "model": {"kind": kind},
         "optimizer": {"rule": "adagrad", "lr": 0.1}}))
 
@@ -271,16 +271,15 @@ def test_feature_key_finds_an_item_and_its_neighbours(
     write_job("t")
     run("--address", address)
     keys = [paramo.feature_key("item", item) for item in range(12)]
-    weights = cluster.table("items.weight").pull(keys)[:, 0]
+    rows = cluster.table("items.key_rows").pull(keys)
+    vectors, weights = rows[:, :-1], rows[:, -1]
     assert weights[1::2].min() > weights[::2].max()  # odd items are liked
 
-    table = cluster.table("items.embedding")
-    found = table.topk(table.pull(keys)[3], k=13, metric="cosine").keys.tolist()
-    assert set(found) == {*keys, paramo.feature_key("price")}
-    nearest = [str(keys.index(key)) for key in found if key in keys]
+    cosines = vectors @ vectors[3] / np.linalg.norm(vectors, axis=1)
+    nearest = [str(item) for item in np.argsort(-cosines)]
     Path("names").write_text("\n".join(nearest))
     printed = subprocess.check_output(
-        [binary("paramo"), "table", "neighbours", "items.embedding", "3",
+        [binary("paramo"), "table", "neighbours", "items.key_rows", "3",
          "--column", "item", "--names", "names", "--k", "20",
          "--address", address], text=True)
     assert [line.split()[1] for line in printed.splitlines()[1:]] == nearest[1:]

@@ -29,7 +29,7 @@ DEPLOY = Path(os.environ["PARAMO_SOURCE"]) / "deploy"
 CHART = DEPLOY / "helm/paramo"
 EXAMPLE = DEPLOY / "helm/example"
 JOB = {
-    "version": 1, "job": "clicks", "workers": 2, "epochs": 5,
+    "job": "clicks", "workers": 2, "epochs": 5,
     "data": {"format": "libsvm", "file": "/data/train", "global_batch": 64},
     "model": {"kind": "deepfm", "dim": 4, "hidden": [8]},
     "optimizer": {"rule": "adagrad", "lr": 0.1},

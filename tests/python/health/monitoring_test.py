@@ -213,7 +213,6 @@ def test_built_in_worker_traces(address, tmp_path, strategy, sync_phase):
         (tmp_path / f"{part}-labels-idx1-ubyte").write_bytes(
             struct.pack(">2I", 0x801, 100) + bytes([0, 1] * 50))
     (tmp_path / "job.yaml").write_text(f"""
-        version: 1
         job: {strategy}
         strategy: {strategy}
         epochs: 1

@@ -65,11 +65,16 @@ def model(cluster: Any, address: str, name: str, tmp_path: Path) -> Model:
     "keys",
     [
         {
-            "version": 2,
             "model": DEEPFM | {"l2": 1},
+            # With a bound on the norm, the model has two tables.
+            "optimizer": {
+                "rule": "adagrad",
+                "lr": 0.1,
+                "clipping": {"norm": 9},
+            },
             "tables": {"admit_after": 11},
         },
-        {"version": 3, "tables": {"admit_after": 11}},  # one row for each key
+        {"tables": {"admit_after": 11}},  # one row for each key
         {"model": {"kind": "logistic", "task": "regression"}},
         {"strategy": "hybrid", "tables": {"storage": "bf16"}},
         # Many trained keys then have the weight zero.
@@ -151,7 +156,9 @@ def test_a_model_may_allow_absent_columns(model: Model) -> None:
 
 
 # The first commit still wrote models and versions as release 0.7.0 did.
-@pytest.mark.parametrize("commit", ["f0704472", "5ddf7912", "57b2a58d"])
+@pytest.mark.parametrize(
+    "commit", ["f0704472", "5ddf7912", "57b2a58d", "1a8d40d2"]
+)
 def test_a_released_version_keeps_its_scores(
     commit: str, tmp_path: Path
 ) -> None:

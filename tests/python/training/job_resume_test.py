@@ -34,7 +34,6 @@ with paramo.connect(address) as cluster:
 """
 
 JOB_FILE = """
-version: 1
 job: {name}
 epochs: 4
 workers: 1
