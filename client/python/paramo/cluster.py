@@ -19,7 +19,8 @@ from paramo import _core, gpu
 from paramo.arrays import Context, Rows, array_of, borrowable, keys_of
 from paramo.calls.arguments import _choice, _count, _milliseconds
 from paramo.calls.push_future import PushFuture, UnreadPushes
-from paramo.calls.table_spec import checked_limits, table_spec, tensor_spec
+from paramo.calls.table_spec import (checked_limits, table_spec, tensor_spec,
+                                     widen_new_blocks)
 from paramo.dense import Dense
 from paramo.errors import (
     FailedPrecondition,
@@ -281,9 +282,9 @@ class Cluster(GroupMethods, SnapshotMethods):
             durability, codec: as of `table`; first values are exact whatever it is.
             compress: "topk:RATIO" or "sign". The returned object compresses
                 its pushes, and keeps what they leave out for later ones.
-            block: the values in each row of a tensor; at most 4,096 by default.
-                "auto" spreads a new tensor evenly over the servers, and opens
-                an existing one with the blocks that it has.
+            block: the values in each row of a tensor. The default is "auto",
+                which spreads a new tensor evenly over the servers, and opens an
+                existing one with the blocks that it has.
 
         Raises:
             SchemaMismatch: a tensor is there with another shape, rule or block.
@@ -323,6 +324,8 @@ class Cluster(GroupMethods, SnapshotMethods):
                                    rule, durability, codec, block)
                 specs.append(spec)
                 firsts.append(first)
+        if any(compressors):
+            widen_new_blocks(specs, {x["name"] for x in self.tables()})
         tensors = self._core.create_tensors(specs)
         self._core.push([(tensor, None, first)
                          for tensor, first in zip(tensors, firsts)],

@@ -55,6 +55,13 @@ def tensor_spec(name: str, shape: tuple[int, ...], rule: Rule | None,
         "durability": _choice(durability, "durability", _DURABILITY)}
 
 
+def widen_new_blocks(specs: list[dict[str, Any]], stored: set[str]) -> None:
+    """Gives new tensors the widest derived blocks, which compress best."""
+    for spec in specs:
+        if spec["dim"] == _DIM_AUTO and spec["name"] not in stored:
+            spec["dim"] = 0
+
+
 def checked_limits(**limits: Any) -> dict[str, int]:
     """Validates any of admit_after, expire_after, max_rows, memory_budget."""
     seconds = limits.get("expire_after")
@@ -67,9 +74,7 @@ def checked_limits(**limits: Any) -> dict[str, int]:
 
 
 def _block_dim(block: int | str | None) -> int:
-    if block is None:
-        return 0
-    if block == "auto":
+    if block in (None, "auto"):
         return _DIM_AUTO
     if type(block) is not int or not 1 <= block <= _DIM_MAX:
         raise InvalidArgument(f"block is {block!r}",

@@ -35,7 +35,7 @@ def build(seed=0, **options):
     return model, torch.optim.Adam(model.parameters(), eps=1e-3, **options)
 
 
-def start(cluster, name, seed=0, betas=(0.9, 0.999), block="auto", **options):
+def start(cluster, name, seed=0, betas=(0.9, 0.999), block=None, **options):
     model, plain = build(seed, betas=betas)
     options |= {"name": name, "tables": ["0"], "existing": "resume"}
     return model, paramo.torch.distribute(
@@ -62,7 +62,7 @@ def width(cluster, name):
 
 def test_racing_creators_adopt_old_tensors_and_derive_new_ones(cluster, name):
     cluster.dense(name, {"b": VALUES["b"]}, block=2)
-    create = functools.partial(cluster.dense, name, block="auto")
+    create = functools.partial(cluster.dense, name)
     with concurrent.futures.ThreadPoolExecutor(4) as pool:
         for dense in pool.map(create, [VALUES] * 4):
             np.testing.assert_equal(dense.pull(), VALUES)
@@ -70,7 +70,7 @@ def test_racing_creators_adopt_old_tensors_and_derive_new_ones(cluster, name):
     with pytest.raises(paramo.SchemaMismatch, match="rule"):
         create(VALUES, rule=paramo.Adam())
     with pytest.raises(paramo.SchemaMismatch, match="dim"):
-        cluster.dense(name, VALUES)
+        create(VALUES, block=4096)
 
 
 @pytest.mark.parametrize("block", [0, 65537, True, 1.5, "even"])
@@ -82,10 +82,27 @@ def test_a_bad_block_is_refused(cluster, name, block):
 @pytest.mark.parametrize("compress", ["topk:0.001", "sign"])
 def test_compression_loses_nothing(cluster, name, compress):
     dense = cluster.dense(
-        name, VALUES, rule=paramo.SGD(lr=1), compress=compress, block="auto"
+        name, VALUES, rule=paramo.SGD(lr=1), compress=compress, block=128
     )
     dense.push(VALUES)
     np.testing.assert_allclose(dense.pull()["w"], dense.residuals()["w"])
+
+
+def test_compression_gives_only_new_tensors_wide_blocks(cluster, name):
+    cluster.dense(name, {"old": VALUES["w"]})
+    values = dict.fromkeys(["old", "new"], VALUES["w"])
+    cluster.dense(name, values, compress="sign")
+    assert [cluster.table(f"{name}.{x}").dim for x in values] == [128, 4096]
+
+
+@pytest.mark.parametrize("block, dim", [(None, 128), (4096, 4096)])
+def test_a_model_continues_with_its_own_blocks(cluster, name, block, dim):
+    oracle = build()
+    for own in block, None:
+        model, optimizer = start(cluster, name, block=own)
+        with optimizer:
+            torch.testing.assert_close(train(model, optimizer), train(*oracle))
+        assert width(cluster, name) == dim
 
 
 def test_a_model_continues_with_other_shards(
@@ -103,7 +120,7 @@ def test_a_model_continues_with_other_shards(
 
     cluster.restore("saved", tmp_path)
     with pytest.raises(paramo.SchemaMismatch, match='pass block="auto"'):
-        start(cluster, name, block=None)
+        start(cluster, name, block=4096)
     model, optimizer = start(cluster, name, seed=1)
     with optimizer:
         torch.testing.assert_close(train(model, optimizer), expected)
@@ -122,7 +139,7 @@ def test_replaced_tensors_keep_their_moments_and_are_served(
 ):
     """Other betas replace the tensors, which then get derived blocks."""
     oracle, plain = build()
-    for block, beta, dim in (None, 0.9, 4096), ("auto", 0.5, 128):
+    for block, beta, dim in (4096, 0.9, 4096), (None, 0.5, 128):
         betas = plain.param_groups[0]["betas"] = (beta, 0.9)
         model, optimizer = start(cluster, name, 0, betas, block, run=str(dim))
         with optimizer:
@@ -135,7 +152,7 @@ def test_replaced_tensors_keep_their_moments_and_are_served(
             torch.testing.assert_close(served(IDS), oracle(IDS))
 
 
-@pytest.mark.parametrize("blocks", [(None, "auto"), ("auto", None)])
+@pytest.mark.parametrize("blocks", [(4096, "auto"), ("auto", 4096)])
 def test_a_cover_masks_the_same_weights_under_other_blocks(
     cluster, name, blocks
 ):
