@@ -184,15 +184,31 @@ class _SingleTable(TableModule):
         return table
 
     def reset_parameters(self) -> None:
-        """Does nothing while all rows have their initial values."""
+        """Does nothing while all rows have their initial values.
+
+        Raises:
+            InvalidArgument: the table has rows that `weight` cannot reach,
+                because its keys are hashed or it exceeds 1 GiB.
+        """
         rows = self._rows
         if rows.table is None:
             staged = rows.local.staged
             is_initial = staged is None or len(staged[0]) <= 1
         else:
             is_initial = rows.stored(4 * rows.dim) is not None
-        if not is_initial:
-            super().reset_parameters()  # type: ignore[misc]
+        if is_initial:
+            return
+        source = rows.gradient.handle.source
+        is_hashed = not source.is_exact or rows.checks.has_outside_keys
+        if is_hashed or not (source.fits() or rows.table is None):
+            raise invalid(
+                f"reset_parameters cannot reach the rows of {rows.name}, which "
+                + ("has hashed keys" if is_hashed else "exceeds 1 GiB"),
+                "to return all rows to their initial values, call the "
+                'embedding\'s load_state_dict({"keys": torch.arange(0), '
+                f'"values": torch.empty(0, {rows.dim})}}) on every worker',
+            )
+        super().reset_parameters()  # type: ignore[misc]
 
     def __getstate__(self) -> Any:
         raise invalid("a table cannot be pickled", "save the state_dict")

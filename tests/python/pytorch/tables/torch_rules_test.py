@@ -412,3 +412,17 @@ def test_a_placeholder_without_a_rule_is_refused(start, kind, options, message):
     kind = getattr(pytest.importorskip("torchrec.optim"), kind)
     with pytest.raises(paramo.InvalidArgument, match=message):
         start(partial(kind, **options))
+
+
+class ForeignOptimizer:
+    """Like fastai's, it has parameter groups but is not one of PyTorch."""
+
+    def __init__(self, parameters):
+        self.param_groups = [{"params": list(parameters), "lr": 0.1}]
+        self.state = {}
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+def test_an_optimizer_of_another_library_is_refused(start, dense):
+    with pytest.raises(paramo.InvalidArgument, match="one of torch.optim"):
+        start(ForeignOptimizer, dense=dense)

@@ -2,6 +2,7 @@
 
 import copy
 import io
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -354,6 +355,47 @@ def test_a_use_that_cannot_be_exact_warns(client, name, count, use, message):
         assert module.weight.grad.flatten().abs().sum() == 8
         with pytest.warns(remote.DifferenceWarning, match=message):
             use(module.weight)
+
+
+@pytest.mark.parametrize("count", [None, 2, HUGE])
+def test_a_reset_that_misses_rows_names_one_that_works(client, name, count):
+    module = remote.Embedding(count, 2, cluster=client, name=name)
+    plain = optim.Adagrad(module.parameters(), 1)
+    with wrap(module, plain, client, name) as optimizer:
+        module.reset_parameters()  # no row has changed yet
+        with torch.no_grad():
+            first = module(IDS).clone()
+        for _ in range(2):
+            optimizer.zero_grad()
+            module(IDS).sum().backward()
+            optimizer.step()
+            with pytest.raises(paramo.InvalidArgument) as refusal:
+                module.reset_parameters()
+            with torch.no_grad():
+                close(module(IDS), first - 1)
+                call = re.search(r"load_state_dict\(.*\)", refusal.value.hint)
+                eval(f"module.{call[0]}")
+                close(module(IDS), first)
+
+
+def test_a_gradient_that_cannot_reach_hashed_rows_is_refused(client, name):
+    module = remote.Embedding(None, 2, cluster=client, name=name)
+    with wrap(module, optim.SGD(module.parameters()), client, name):
+        with pytest.raises(paramo.InvalidArgument, match="row per used key"):
+            module.weight.grad = torch.ones(1, 1)
+        module.weight.register_hook(torch.zeros_like)
+        with pytest.raises(paramo.InvalidArgument, match="embedding's output"):
+            module(IDS).sum().backward()
+
+
+def test_each_read_of_the_weight_sees_the_writes_of_others(client, name):
+    module = remote.Embedding(5, 2, cluster=client, name=name)
+    plain = optim.SGD(module.parameters())
+    with wrap(module, plain, client, name), torch.no_grad():
+        kept = module.weight.detach().clone()
+        client.table(name).assign(range(5), START.numpy())
+        close(torch.eye(2) @ module.weight.T, START.T)
+        assert not kept.equal(START)
 
 
 def test_a_deferred_output_is_multiplied_with_the_weight(client, name):

@@ -11,7 +11,7 @@ from torch import Tensor
 
 from paramo.cluster import Cluster
 from paramo.internal import Link
-from paramo.torch.messages import warn
+from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel, describe
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.store import ModelStore
@@ -140,10 +140,11 @@ class Naming:
             return
         if model.is_copy and not (own and own.origin != own.name):
             if own and own.released:
-                warn(
+                raise invalid(
                     f"the copy {model.name!r} lacks the parameters that "
-                    f"release 0.3.0 stored as {self._name!r}; copy that too, "
-                    "and give this optimizer the name of its copy"
+                    f"release 0.3.0 stored as {self._name!r}",
+                    "copy that too, and give this optimizer the name of its "
+                    "copy",
                 )
             return
         if own is None and positional_tensors(model.cluster, self._name):

@@ -66,6 +66,12 @@ def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
     It lacks coupled weight decay, which a worker adds to a dense gradient.
     """
     kind = type(own := member(optimizer, group))
+    if not isinstance(own, optim.Optimizer):  # such as fastai's
+        raise invalid(
+            f"{kind.__module__}.{kind.__name__} is not an optimizer of PyTorch",
+            "pass one of torch.optim, such as Adagrad, and give the framework "
+            "the optimizer that distribute returns",
+        )
     initial = own.defaults.get(INITIAL_SUM, 0.0)  # PyTorch ignores a group's
     lr = float(group.get("initial_lr", group.get("lr")) or 1)
     if not any(group.get(option) for option in _UNSUPPORTED):
@@ -106,8 +112,8 @@ def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
         + (f" with {causes}" if causes else ""),
         "use SGD, Adagrad, Adam, AdamW, momentum-free RMSprop or TorchRec's "
         "RowWiseAdagrad or PartialRowWiseAdam, without "
-        f"{', '.join(_UNSUPPORTED)}; or leave the optimizer unwrapped and "
-        "give each embedding a rule=",
+        f"{', '.join(_UNSUPPORTED)}. Only the tables need one of these with "
+        'dense="allreduce" or dense="external"',
     )
 
 

@@ -97,10 +97,15 @@ class TableWeight(Virtual, nn.Parameter):
                 f"the gradient has shape {list(value.shape)}",
                 f"assign one of shape {list(self.shape)}",
             )
+        elif value.any():
+            raise invalid(
+                f"the gradient of {self.source.name} has one row per used key, "
+                f"so it cannot take a tensor of shape {list(value.shape)}",
+                "assign a result of its own grad, or change the gradient of "
+                "the embedding's output",
+            )
         else:
             self.held = None
-            if value.any():
-                warn_of_placeholder()
         self.shown = value
         self.graph_inputs = ()
         if value is not None and not is_same:
@@ -239,9 +244,10 @@ class TableWeight(Virtual, nn.Parameter):
             self.source.count, keys, rows.to(self.device)
         ).tensor()
         if private.has_hooks(self) and not grad.source.is_exact:
-            warn(
-                "a hook on a table's weight does not see the gradient of "
-                "hashed keys; register it on the embedding's output"
+            raise invalid(
+                f"a hook on the weight of {self.source.name} cannot see the "
+                "gradient of hashed keys",
+                "register it on the embedding's output",
             )
         return grad if grad.source.is_exact else None
 
