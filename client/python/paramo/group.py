@@ -8,7 +8,6 @@ import numbers
 import os
 import sys
 import threading
-import warnings
 import weakref
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeVar
@@ -211,16 +210,17 @@ class Group:
             The step to continue at: the highest of all members.
 
         Raises:
+            InvalidArgument: `step` is that of a state which joining replaced.
             FailedPrecondition: the group ended or was replaced while this
                 member was silent. Other errors are those of `Cluster.group`.
         """
         step = _unsigned(step, "step", bits=64)
         if self._just_replaced and step > self.step:
-            warnings.warn(
+            raise InvalidArgument(
                 f"joining replaced this member's state with that of step "
-                f"{self.step}; to resume from a checkpoint, join with "
-                f"cluster.group(..., step={step})", RuntimeWarning,
-                stacklevel=2)
+                f"{self.step}", action="reform",
+                hint="to resume from a checkpoint, join with "
+                f"cluster.group(..., step={step})")
         while True:
             with self._use():
                 self._core.reform(step)

@@ -114,10 +114,13 @@ def test_naming_the_checkpoint_too_late_is_reported(cluster, name):
     def member(rank):
         with cluster.group(name, 2, rank=rank, lease=60,
                            state=np.ones(1)) as group:
-            group.reform(100 * (rank != group.source))
+            if rank != group.source:
+                with pytest.raises(paramo.InvalidArgument,
+                                   match=r"group\(..., step=100\)"):
+                    group.reform(100)
+            return group.reform(0)
 
-    with pytest.warns(RuntimeWarning, match=r"group\(..., step=100\)"):
-        both(member)
+    assert both(member) == [0, 0]
 
 
 @pytest.mark.parametrize("options, text", [
