@@ -29,7 +29,7 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import Phase
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
-from paramo.torch.run import preemption
+from paramo.torch.run import durability, preemption
 from paramo.torch.run.module_hooks import WeakHook
 from paramo.torch.run.placement import Placement
 from paramo.torch.run.save_facts import (
@@ -124,6 +124,9 @@ class OnWorkers(Placement):
             state.pipeline.tables.keep_rows()
             with Link(state.cluster).outside_job():
                 self._model.reload()
+                if member.is_late:
+                    if dropped := durability.find_dropped(self._model):
+                        raise durability.lost_tables(self._model, dropped)
                 self._model.resume_tables()
                 state.pipeline.tables.bind()
             self._team.takes_loads = not steps
@@ -152,13 +155,13 @@ class OnWorkers(Placement):
         has_rows = any(
             x.was_loaded for x in self._state.pipeline.tables.groups()
         )
-        has_stepped = last_step.has_stepped
+        has_stepped = last_step.steps > 0
         return facts._replace(
             has_trained=has_stepped,
             has_peers=self._team.size > 1,
             changes=changes._replace(
                 differ=has_stepped and changes.differ,
-                has_rows=has_stepped and last_step.has_load and has_rows,
+                has_rows=has_stepped and bool(last_step.loads) and has_rows,
             ),
         )
 

@@ -28,6 +28,7 @@ from paramo.torch.model.writer import Superseded
 from paramo.torch.run import interrupts, preemption
 from paramo.torch.run.ending import OUTAGES
 from paramo.torch.run.periodic import StateBeforeStep
+from paramo.torch.run.save_facts import Change
 from paramo.torch.run.save_plan import Content
 from paramo.torch.run.state import RunState
 
@@ -245,7 +246,7 @@ class Saves:
         last_step = self._replica.last_step
         if content is Content.MODULE:
             return self._replica.parts(in_step=False)
-        in_step = shares_buffers and not last_step.has_saved_load()
+        in_step = shares_buffers and last_step.saved is not Change.LOAD
         return self._replica.parts(in_step, last_step.values())
 
     def _is_expected(self) -> bool:

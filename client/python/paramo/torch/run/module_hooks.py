@@ -6,11 +6,9 @@ import weakref
 from contextlib import ExitStack
 from typing import Any
 
-import torch
 from torch import nn
 
 from paramo.torch import private
-from paramo.torch.messages import warn
 from paramo.torch.run.placement import SavePlacement
 from paramo.torch.run.state import RunState
 from paramo.torch.table import selection
@@ -57,18 +55,8 @@ class ModuleHooks:
     def _before_load(self, _: Any, __: str, metadata: Any, *rest: Any) -> None:
         self._tables.role.admit(metadata.get(_ORIGIN))
         with ModelLoad.join(errors=rest[-1]) as load:
-            if not self._tables.names:
-                return
-            self._placement.join_load(load)
-        swaps = torch.__future__.get_swap_module_params_on_conversion()
-        plain = (x for x in self._names if type(x) is nn.Parameter)
-        trains = any(x.requires_grad for x in plain)
-        if metadata.get("assign_to_params_buffers") and trains and not swaps:
-            warn(
-                "load_state_dict(assign=True) replaces the dense parameters, "
-                "so the optimizer now trains only the tables. Leave out "
-                "assign=, or load before you create the optimizer"
-            )
+            if self._tables.names:
+                self._placement.join_load(load)
 
     def _count_parameters(
         self, keys: dict[str, str], state: Any, prefix: str, *_: Any

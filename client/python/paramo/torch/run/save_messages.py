@@ -35,8 +35,8 @@ _CAUSE = (
 )
 _REMEDY = (
     "export a copy of the module, or export after close(). Make pruning or a "
-    "parametrization permanent with prune.remove or remove_parametrizations, "
-    "and add tensors before distribute"
+    "parametrization permanent with prune.remove or remove_parametrizations. "
+    "Add tensors before distribute, and give a cache persistent=False"
 )
 
 

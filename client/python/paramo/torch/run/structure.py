@@ -9,7 +9,7 @@ import torch
 from torch import Tensor, nn
 
 from paramo.torch import private
-from paramo.torch.run.tracked import Place, Tracked, address, has_values
+from paramo.torch.run.tracked import Place, Tracked, has_values, share_memory
 from paramo.torch.table import selection
 from paramo.torch.tensor import sharded
 
@@ -18,7 +18,7 @@ class Structure:
     """Finds the tensor that the module now has under each stored name.
 
     Args:
-        tables: each table's weight by its name, with its trained type.
+        tables, types: each table's weight, and its trained type, by name.
 
     Attributes:
         changed: the names of the tensors that were removed, added or reshaped,
@@ -33,34 +33,39 @@ class Structure:
         self,
         module: nn.Module | None,
         tracked: Iterable[Tracked],
-        tables: Mapping[str, tuple[Tensor, torch.dtype]],
+        tables: Mapping[str, Tensor],
+        types: Mapping[str, torch.dtype],
     ) -> None:
         self.changed: list[str] = []
         self.unfit: list[str] = []
         self.present: dict[Tracked, Tensor] = {}
-        self._places = _list_places(module) if module is not None else {}
+        self._unvisited = _list_places(module) if module is not None else {}
         self._known: set[Tensor] = set()
         for own in tracked:
             self._compare(own)
-        for name, (weight, dtype) in tables.items():
+        for name, weight in tables.items():
             if self._take(name) is not weight:
                 self.changed.append(name)
-            elif weight.dtype != dtype and weight.itemsize <= dtype.itemsize:
+            elif not _can_store(weight.dtype, types[name]):
                 self.unfit.append(name)
         # A layer that the module uses twice has only its first name.
         self.changed += [
             name
-            for name, (held, key) in self._places.items()
+            for name, (held, key) in self._unvisited.items()
             if held[key] not in self._known
         ]
 
     def _compare(self, own: Tracked) -> None:
         tensor, *ties = (self._find(own, name) for name in own.places)
-        if tensor is None or not all(_is_tied(tensor, x) for x in ties):
+        # A load that assigns gives each name its own tensor, on one memory.
+        is_tied = all(x is tensor or share_memory(x, tensor) for x in ties)
+        if tensor is None or not is_tied:
             self.changed += own.places
         elif own.memory is None:  # a sparse tensor, or one of a subclass
             self.unfit += own.places if tensor is not own.current() else ()
-        elif not _can_store(tensor, own.memory):
+        elif not (
+            has_values(tensor) and _can_store(tensor.dtype, own.memory.dtype)
+        ):
             self.unfit += own.places
         elif tensor.shape != own.memory.shape:
             self.changed += own.places
@@ -70,14 +75,14 @@ class Structure:
     def _find(self, own: Tracked, name: str) -> Any:
         if name.startswith("@"):  # the optimizer has it, but not the module
             return own.tensor
-        held, _ = self._places.get(_plain(name), (None, ""))
+        held, _ = self._unvisited.get(_plain(name), (None, ""))
         tensor = self._take(name)
         if held is own.places[name][0] and sharded.is_sharded(own.tensor):
             return None if tensor is None else own.current()
         return tensor
 
     def _take(self, name: str) -> Any:
-        if (place := self._places.pop(_plain(name), None)) is None:
+        if (place := self._unvisited.pop(_plain(name), None)) is None:
             return None
         held, key = place
         self._known.add(held[key])
@@ -99,16 +104,6 @@ def _plain(name: str) -> str:
     return name.replace(f"{private.RECOMPUTED}.", "")
 
 
-def _can_store(tensor: Tensor, stored: Tensor) -> bool:
-    if not has_values(tensor):
-        return False
-    are_floats = tensor.is_floating_point() and stored.is_floating_point()
-    is_wider = are_floats and tensor.itemsize > stored.itemsize
-    return is_wider or tensor.dtype == stored.dtype
-
-
-def _is_tied(first: Tensor, second: Any) -> bool:
-    """A load that assigns gives each name its own tensor, on one memory."""
-    if first is second or not (has_values(first) and has_values(second)):
-        return first is second
-    return first.shape == second.shape and address(first) == address(second)
+def _can_store(given: torch.dtype, stored: torch.dtype) -> bool:
+    are_floats = given.is_floating_point and stored.is_floating_point
+    return given == stored or (are_floats and given.itemsize > stored.itemsize)

@@ -22,14 +22,10 @@ class Tracked:
     Only a write in place needs a copy.
 
     Attributes:
-        places: where a save reads the tensor, by name. A tied parameter has
-            several.
-        is_bound: a placement refers to this very parameter, and not to its
-            name.
-        memory: the tensor's memory at the last step, or None if it has no
-            plain values.
+        places: where a save reads the tensor, under each of its tied names.
+        is_bound: a placement refers to this very parameter, not to its name.
+        memory: that of the last step, or None if it has no plain values.
         copy, sample: the values of the last step, or a few of them.
-        loaded: the values of a later load.
     """
 
     def __init__(
@@ -40,19 +36,20 @@ class Tracked:
         self.tensor = tensor
         self.is_parameter = isinstance(tensor, nn.Parameter)
         self.is_bound = is_bound and self.is_parameter
-        self.memory: Tensor | None = None
+        self.memory: Any = None
         self.version = 0
-        self.copy: Tensor | None = None
+        self.copy: Any = None
         self.sample: Tensor | None = None
-        self.loaded: Tensor | None = None
         self.follow()
 
     def follow(self) -> None:
         """Takes the present tensor and its memory as the trained ones."""
-        self.tensor = self.current()
-        if has_values(self.tensor):
-            self.memory = self.tensor.data
-            self.version = private.version(self.tensor)
+        tensor = self.tensor = self.current()
+        if has_values(tensor):
+            self.memory = tensor.data
+            self.version = private.version(tensor)
+            if self.copy is not None and _form(self.copy) != _form(tensor):
+                self.copy = None
 
     def current(self) -> Tensor:
         """Returns the tensor that a save would read."""
@@ -60,34 +57,33 @@ class Tracked:
         if self.is_bound or key not in held or held[key] is None:
             return self.tensor
         tensor: Tensor = held[key]
-        is_gathered = sharded.is_sharded(self.tensor)  # by FSDP, for a pass
-        is_gathered &= not sharded.is_sharded(tensor)
+        is_sharded = self.is_parameter and sharded.is_sharded(self.tensor)
+        is_gathered = is_sharded and not sharded.is_sharded(tensor)  # by FSDP
         return self.tensor if is_gathered else tensor
+
+    def is_read(self, tensor: Tensor) -> bool:
+        """Returns whether a save reads this tensor under all names, and may
+        store it as it is."""
+        is_held = sharded.is_sharded(tensor) or all(
+            key in held and held[key] is tensor
+            for held, key in self.places.values()
+        )
+        is_current = is_held and tensor is self.current() and has_values(tensor)
+        return is_current and _form(tensor)[:2] == _form(self.memory)[:2]
 
     def is_touched(self) -> bool:
         """Misses a write in place through `data`, but reads no values."""
-        tensor = self.current()
-        if not self.is_trained_memory(tensor):
-            return True
-        return tensor is self.tensor and private.version(tensor) != self.version
-
-    def is_trained_memory(self, tensor: Any) -> bool:
-        memory = self.memory
-        return (
-            memory is not None
-            and has_values(tensor)
-            and (tensor.shape, tensor.dtype) == (memory.shape, memory.dtype)
-            and tensor.stride() == memory.stride()
-            and address(tensor) == address(memory)
-        )
+        if self.memory is None:
+            return False
+        is_written = private.version(self.tensor) != self.version
+        return is_written or not share_memory(self.current(), self.memory)
 
     def differs(self, values: Tensor, earlier: Tensor | None) -> bool:
         """Compares exactly if there are `earlier` values, else by a sample."""
-        if earlier is not None:
-            return not are_equal(values, earlier)
-        if self.sample is not None:
+        if earlier is None and self.sample is not None and has_values(values):
             return not are_equal(samples.take(values), self.sample)
-        return False
+        is_known = earlier is not None and has_values(values)
+        return is_known and not are_equal(values, earlier)
 
     def show(self, values: Tensor, undo: ExitStack) -> None:
         """Lets a save read `values` until `undo` closes."""
@@ -108,34 +104,40 @@ class Tracked:
 
     def converted(self, values: Tensor) -> Tensor:
         """Returns a copy of `values` with the stored type and device."""
-        assert self.memory is not None
         with torch.inference_mode(False):
             own = self.memory
             return values.detach().to(own.device, own.dtype, copy=True)
 
 
 def has_values(tensor: Any) -> bool:
-    if sharded.is_sharded(tensor):
-        return not tensor.is_meta
     if type(tensor) not in (Tensor, nn.Parameter):
-        return False
+        return sharded.is_sharded(tensor) and not tensor.is_meta
     is_special = tensor.is_meta or tensor.is_quantized or tensor.is_nested
     return tensor.layout == torch.strided and not is_special
+
+
+def share_memory(first: Any, second: Any) -> bool:
+    return (
+        has_values(first)
+        and has_values(second)
+        and (_form(first), first.stride()) == (_form(second), second.stride())
+        and address(first) == address(second)
+    )
 
 
 def address(tensor: Tensor) -> int:
     return private.local_shard(tensor).data_ptr()
 
 
-def are_equal(first: Tensor, second: Tensor) -> bool:
+def are_equal(first: Tensor, second: Any) -> bool:
     """A NaN equals itself."""
     if first.shape != second.shape:
         return False
     first = private.local_shard(first.detach())
     second = private.local_shard(second.detach()).to(first)
-    if first.equal(second):
-        return True
-    has_nan = first.is_floating_point() and bool(first.isnan().any())
-    return has_nan and (
-        samples.exact_checksum(first) == samples.exact_checksum(second)
-    )
+    checksum = samples.exact_checksum
+    return first.equal(second) or checksum(first) == checksum(second)
+
+
+def _form(tensor: Tensor) -> tuple[object, ...]:
+    return tensor.shape, tensor.dtype, tensor.device

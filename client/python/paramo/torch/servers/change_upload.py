@@ -80,7 +80,7 @@ class ChangeUpload:
         self._after_upload()
 
     def describe(self) -> Changes:
-        changes = self._last_step.describe()
+        changes = self._last_step.describe(self._dense.remotes)
         remotes = self._dense.modified() if changes.differ else ()
         refused = (
             self._dense.naming.key(x.parameter) or x.name
@@ -93,7 +93,7 @@ class ChangeUpload:
 
     def upload(self) -> None:
         """Uploads the changes of a worker without peers."""
-        self._dense.was_loaded |= self._last_step.has_load
+        self._dense.was_loaded |= bool(self._last_step.loads)
         self._dense.upload_changes()
         self._last_step.note_state()
         self._forget()
@@ -152,7 +152,7 @@ class ChangeUpload:
             x: exact_checksum(x.local()) for x in self._dense.remotes.values()
         }
         seen = self._checksums_seen()
-        change = Change.LOAD if self._last_step.has_load else Change.WRITE
+        change = Change.LOAD if self._last_step.loads else Change.WRITE
         rank = team_of(self._state.cluster).own_rank
         offer = Claim(change, rank, _combine(own))
         with ClosingPeers(self._state.cluster, offer.priority) as peers:
@@ -193,7 +193,7 @@ class ChangeUpload:
         remotes = self._dense.modified().union(differing)
         with ModelLoad():
             with self._link.outside_job():
-                self._dense.overwrite(remotes, self._last_step.has_load)
+                self._dense.overwrite(remotes, bool(self._last_step.loads))
             save()
 
     def _forget(self) -> None:

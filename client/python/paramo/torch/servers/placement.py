@@ -72,8 +72,7 @@ class OnServers(Placement):
         self._saves = Saves(state, dense.naming.is_first)
         self._checks = StepChecks(state, dense)
         self._changes = ChangeUpload(state, dense)
-        state.last_step.bases = dense.bases
-        state.last_step.all_bases = self._all_bases
+        state.last_step.bases = self._all_bases
         self._residuals = state.model and Residuals(state.model, dense)
         self._claim = state.model and StepClaim(state.model)
         self._pace: JobPace | None = None
@@ -140,7 +139,6 @@ class OnServers(Placement):
             is_stored,
             phase if phase is Phase.RESET else None,
             self.team.is_rejoining,
-            f"job {name!r} is unfinished. To start again, pass a new run=, or "
             f"stop all workers and call cluster.delete_job({name!r})",
             resets_untrained=self._job is not None,
             is_unrecorded=not is_stored and self.dense.was_trained(),
@@ -297,7 +295,7 @@ class OnServers(Placement):
         with contextlib.suppress(Superseded):
             check = self._changes.check_of_save()
             last_step.note_saved_buffers()
-            self._saves.save(check, last_step.lost())
+            self._saves.save(check, last_step.lost)
         self.dense.report_upload()  # a cast hides that a load is complete
 
     def save_last_step(self) -> None:
@@ -443,7 +441,7 @@ class OnServers(Placement):
     def _all_bases(self) -> dict[Tensor, Tensor]:
         bases = self.dense.bases()
         for run in self._state.model_runs() if self._state.model else ():
-            bases |= run.state.last_step.bases()
+            bases |= run.placement.dense.bases()
         return bases
 
     def _save_whole(self) -> None:
