@@ -52,7 +52,8 @@ def train(number: int, options: argparse.Namespace, answers: Any) -> None:
         with DistributedOptimizer(
                 torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.9),
                 cluster, sync=paramo.BSP(), workers=options.workers,
-                name=f"{options.name}-{options.workers}") as optimizer:
+                name=f"{options.name}-{options.workers}",
+                existing="reset") as optimizer:
             for step in range(options.steps):
                 begin = step * options.batch + number * share
                 batch = slice(begin, begin + share)

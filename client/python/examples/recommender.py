@@ -58,7 +58,6 @@ def train(cluster: paramo.Cluster, examples: int) -> None:
         existing="resume",
         table_options={"init": paramo.Normal(0.1)},
         sync=paramo.BSP(),
-        workers=int(os.getenv("WORLD_SIZE", "1")),
     ) as optimizer:
         sampler = paramo.torch.Sampler(examples, batch_size=128)
         loader = DataLoader(Clicks(), sampler=sampler, batch_size=None)

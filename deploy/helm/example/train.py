@@ -51,7 +51,6 @@ def train(epochs: int, store: str) -> None:
         name="shop",
         existing="resume",
         table_options={"init": paramo.Normal(0.1)},
-        workers=int(os.environ["WORLD_SIZE"]),
         dense="allreduce",
         listen=f"{os.environ['POD_IP']}:0",
     ) as optimizer:

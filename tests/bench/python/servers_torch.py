@@ -46,7 +46,7 @@ def distribute(model: Model) -> paramo.torch.DistributedOptimizer:
         name="clicks",
         sync=paramo.Async(),
         workers=1,
-        block="auto",
+        existing="resume",
     )
 
 
