@@ -2,7 +2,6 @@
 
 import copy
 import dataclasses
-import warnings
 
 import torch
 from torch import nn
@@ -171,8 +170,7 @@ def attached_values(cluster, name, model):
 
 def stored_values(address, name):
     model = Net(0)
-    with paramo.connect(address) as cluster, warnings.catch_warnings():
-        warnings.filterwarnings("ignore", ".*so it keeps the program's values")
+    with paramo.connect(address) as cluster:
         with paramo.torch.attach(model, name, cluster):
             return attached_values(cluster, name, model)
 

@@ -14,7 +14,7 @@ from paramo.torch.embedding import to_table
 from paramo.torch.messages import warn
 from paramo.torch.model import values
 from paramo.torch.model.manifest import Entry
-from paramo.torch.model.parts import Parts, fits, module_of, shape_of
+from paramo.torch.model.parts import Parts, module_of, shape_of
 from paramo.torch.serving.source import T, View, refusal
 from paramo.torch.table import meta, selection
 from paramo.torch.table.rows import Rows
@@ -100,10 +100,7 @@ class Binding:
             records = {k: x for k, x in records.items() if k not in found}
             stored = {k: records[k] for k in dense if k in records}
             found |= self._read_records(view, stored, known)
-            # A buffer that does not fit would keep another version's values.
-            checked = found.keys() if view.number else self._parameters
-            self._check_shapes({k: x for k, x in found.items() if k in checked})
-            found = {k: x for k, x in found.items() if self._fits(k, x)}
+            self._check_shapes(found)
         return Weights(view, found, tables, records)
 
     def convert(self, first: Weights) -> None:
@@ -228,15 +225,6 @@ class Binding:
             stored = self._own(view.values([self._prefix + x for x in changed]))
             found |= {k: values.decode(x) for k, x in stored.items()}
         return found
-
-    def _fits(self, name: str, value: Tensor) -> bool:
-        if fits(value.shape, own := self._parts.tensors[name]):
-            return True
-        warn(
-            f"{name} has shape {list(own.shape)}, but the cluster has "
-            f"{list(value.shape)}, so it keeps the program's values"
-        )
-        return False
 
     def _check_shapes(self, found: Mapping[str, Tensor]) -> None:
         for name, tensor in found.items():

@@ -50,7 +50,7 @@ class LiveSource:
             before = store.identity()
             try:
                 view = LiveView(self.cluster, self._name, self._steps)
-                self._warn_of_incomplete_tables(view.manifest)
+                self._refuse_incomplete_tables(view.manifest)
                 result = load(view)
             except NotFound:
                 if before == store.identity():
@@ -60,12 +60,12 @@ class LiveSource:
                 return result
         raise Unavailable(f"model {self._name!r} keeps being replaced")
 
-    def _warn_of_incomplete_tables(self, manifest: Manifest) -> None:
+    def _refuse_incomplete_tables(self, manifest: Manifest) -> None:
         if self._is_first_read:
             marks = Marks(self.cluster)
             self._is_first_read = False
             for entry in manifest.entries.values():
-                marks.warn_of(entry.table or "")
+                marks.check(entry.table or "", "attach a model")
 
     def has_withdrawn(self, number: int, wanted: int) -> bool:
         return False
