@@ -128,17 +128,38 @@ class Link:
             return [Session(*row) for row in found]
         return []
 
-    def await_leases(self, job: str, lease: float | None = None) -> None:
+    def await_leases(
+        self,
+        job: str,
+        lease: float | None = None,
+        among: list[int] | None = None,
+    ) -> None:
         """Waits until a job has no live workers, or until those that are dead
-        must have lost their `lease`, which by default is the job's."""
+        must have lost their `lease`, which by default is the job's.
+
+        Args:
+            among: only the sessions with these ids count.
+        """
         # It counts pauses, because a call may wait out an outage.
         paused = 0.0
-        while any(x.is_live for x in self.sessions(job)):
+        while any(
+            x.is_live and (among is None or x.id in among)
+            for x in self.sessions(job)
+        ):
             lease = lease or self.native.job_lease(job)
             if paused >= lease + _EXPIRY_SECONDS:
                 break
             time.sleep(_POLL_SECONDS)
             paused += _POLL_SECONDS
+
+    def await_heartbeats(self, job: str, since: float) -> None:
+        """Waits until each member has left, or has sent a heartbeat after the
+        monotonic time `since`. That takes at most about one lease."""
+        while True:
+            elapsed_ms = (time.monotonic() - since) * 1000
+            if all(x.silent_ms <= elapsed_ms for x in self.sessions(job)):
+                return
+            time.sleep(_POLL_SECONDS)
 
     def pull(
         self, parts: list[Any], deadline: float | None = None, **options: Any
@@ -385,15 +406,6 @@ class Membership:
         native = self.job._cluster._core
         job_id, rows = _core.job_sessions(native, self.job.name, fetch)
         return job_id, [Session(*row) for row in rows]
-
-    def await_heartbeats(self, since: float) -> None:
-        """Waits until each member has left, or has sent a heartbeat after the
-        monotonic time `since`. That takes at most about one lease."""
-        while True:
-            elapsed_ms = (time.monotonic() - since) * 1000
-            if all(x.silent_ms <= elapsed_ms for x in self.sessions(True)[1]):
-                return
-            time.sleep(_POLL_SECONDS)
 
     def meet(self, barrier: str, is_writer: bool) -> None:
         """A barrier in a phase in which only one worker writes records. That

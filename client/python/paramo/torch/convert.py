@@ -262,6 +262,11 @@ def distribute(
     for group in optimizer.param_groups:
         if not weights.isdisjoint(group["params"]):
             translate.rule_of(optimizer, group)
+    plain = selection.plain_names(model)
+    for path, module in selection.embeddings(model):
+        is_stored = f"{plain[path]}.weight".lstrip(".") in bound.entries
+        if reasons[module] is None and (resets or not is_stored):
+            per_table.check_rows_stay(module, plain[path], extras[module])
     if dense == "external":
         order.keep_from_ddp(model, weights)
     else:
@@ -271,7 +276,6 @@ def distribute(
     starts = _allocate(model, optimizer, kept, extras, is_new)
     configs = torchrec_configs.by_embedding(model)
     unplaced = [weight for weight in weights if weight.is_meta]
-    plain = selection.plain_names(model)
     held = {p for group in optimizer.param_groups for p in group["params"]}
     set_deferring(model, held, defer)
     for path, module in selection.embeddings(model):

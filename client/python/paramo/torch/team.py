@@ -229,6 +229,11 @@ class JobTeam(Team):
     def may_have_started(self) -> bool:
         return self.is_rejoining
 
+    def launch_marks(self, own: T) -> list[T]:
+        if has_process_group() and distributed.get_world_size() == self.size:
+            return CpuGroup.of().gather(own)
+        return [own]
+
     def has_lost_worker(self) -> bool:
         sessions = self._member.sessions(fetch=True)[1]
         live = sum(x.is_live for x in sessions)
@@ -456,8 +461,21 @@ def await_process_group(cluster: Cluster, job: str, workers: int) -> None:
         CpuGroup.of().barrier()
 
 
+def count_workers(workers: int | None) -> int:
+    """Returns `workers=`, whose default is $WORLD_SIZE, or else the size of the
+    process group."""
+    if workers is not None:
+        return workers
+    if (size := os.getenv("WORLD_SIZE", "")).isdecimal():
+        return max(int(size), 1)
+    return distributed.get_world_size() if has_process_group() else 1
+
+
 def launcher_rank(workers: int) -> int | None:
-    """Returns $RANK if the launcher has started this many workers."""
+    """Returns $RANK, or else the rank in the process group, if the launcher has
+    started this many workers."""
     rank = os.getenv("RANK", "")
-    is_known = rank.isdecimal() and os.getenv("WORLD_SIZE") == str(workers)
-    return int(rank) if is_known else None
+    if rank.isdecimal() and os.getenv("WORLD_SIZE") == str(workers):
+        return int(rank)
+    is_known = has_process_group() and distributed.get_world_size() == workers
+    return distributed.get_rank() if is_known else None

@@ -128,8 +128,8 @@ def keep_tables(address, name, folder):
         assert (optimizer.steps, optimizer.tables_ahead) == (5, 3)
         assert optimizer.position() == {"epoch": 0, "examples": 40}
         raise ZeroDivisionError
-    with Stack("ddp", address, name, existing="resume") as run:
-        with pytest.warns(match="resume at step 5, but the dense layers start"):
+    with Stack("ddp", address, name, **options) as run:
+        with pytest.warns(match="resume at step 5, but the cluster has no"):
             train(run)
         assert run.optimizer.steps == 6
     return weights
@@ -142,6 +142,58 @@ def test_the_newer_tables_can_stay(ranks, address, cluster, name, tmp_path):
     tables = {"items.weight": one_process(STEPS[:5])["items.weight"]}
     for found in ranks.run(2, keep_tables, address, name, tmp_path / "saved"):
         torch.testing.assert_close(found, {**one_process(STEPS[:2]), **tables})
+
+
+def restart_without_a_load(address, name, folder):
+    def restart():
+        return Stack("ddp", address, name, run="a")
+
+    def refused():
+        return pytest.raises(paramo.FailedPrecondition, match="load a checkp")
+
+    with pytest.raises(ZeroDivisionError), restart() as run:
+        train(run, folder / "good", saves_at=2, fails_at=5)
+    with refused(), restart() as run:  # its close() is refused too
+        with refused():
+            run.step(run.own(STEPS[5]))
+        with refused():
+            run.optimizer.checkpoint()
+        with refused():
+            run.optimizer.publish(folder / "versions")
+        run.save(folder / "mixed")
+    with restart() as run:
+        with refused():
+            run.load(folder / "mixed")
+        run.load(folder / "good")
+        return train(run)
+
+
+def test_a_restart_needs_dense_layers_of_its_tables_step(
+    ranks, address, name, tmp_path
+):
+    for found in ranks.run(2, restart_without_a_load, address, name, tmp_path):
+        torch.testing.assert_close(found, dict(one_process(STEPS)))
+
+
+def train_with_the_defaults(address, name):
+    """The process group has no $WORLD_SIZE, as after `mp.spawn`."""
+    plain, scheduler = plain_optimizer(model := Net())
+    with (
+        mock.patch.dict(os.environ, WORLD_SIZE="", RANK=""),
+        paramo.connect(address) as cluster,
+        remote.distribute(model, plain, cluster, name=name) as optimizer,
+    ):
+        for ids in STEPS:
+            optimizer.zero_grad()
+            loss_of(model(ids=ids.chunk(2)[distributed.get_rank()])).backward()
+            optimizer.step()
+            scheduler.step()
+        return copy.deepcopy(dict(model.state_dict()))
+
+
+def test_a_process_group_trains_together_on_the_servers(ranks, address, name):
+    for found in ranks.run(2, train_with_the_defaults, address, name):
+        torch.testing.assert_close(found, dict(one_process(STEPS)))
 
 
 def roll_back_hashed_rows(address, name, folder, in_snapshots, saver):
@@ -168,11 +220,12 @@ def roll_back_hashed_rows(address, name, folder, in_snapshots, saver):
     with paramo.connect(address) as cluster:
         options |= {"cluster": cluster, "name": name, "rule": paramo.Adam(0.1)}
         table = remote.Embedding(None, 2, **options)
-        model = DistributedDataParallel(nn.Sequential(table, nn.Linear(2, 1)))
+        model = nn.Sequential(table, nn.Linear(2, 1))
         plain = torch.optim.Adam(model.parameters(), 0.1)
         with remote.distribute(
             model, plain, cluster, name=name, dense="external"
         ) as optimizer:
+            model = DistributedDataParallel(model)
             group = distributed.new_group()
             results = [finish(saves=True)]
             for step in "02":

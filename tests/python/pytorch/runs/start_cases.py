@@ -89,8 +89,22 @@ def refusal(case):
     if case.stored == "finished" and case.label == "same":
         return "has finished"
     if case.stored == "finished" and case.label == "unlabelled":
-        return "is finished" if case.family == "workers" else None
+        if case.family == "workers":
+            return "is finished"
+    if case.is_trained and case.label != "same" and not case.existing:
+        return "already has a trained model"
+    if case.family == "external" and case.stored == "unfinished":
+        if _resumes(case) and not _has_loaded_model(case):
+            return "has no dense layers of that step"
     return None
+
+
+def _has_loaded_model(case):
+    """Only a paramo.torch.Embedding shows a load before the start."""
+    has_rows = case.loads_at("before", "model") and case.rows == "snapshots"
+    return case.loads_at("after", "model") or (
+        has_rows and case.label != "same"
+    )
 
 
 def sources(case):
@@ -113,8 +127,7 @@ def _resumes(case):
     if case.stored == "absent":
         return False
     if case.existing == "reset":
-        is_guessed = case.label == "unlabelled" and case.family == "workers"
-        return case.is_trained and (case.label == "same" or is_guessed)
+        return case.is_trained and case.label == "same"
     is_known = case.label == "same" or case.family == "workers"
     return case.is_trained or bool(case.existing) or is_known
 

@@ -14,7 +14,7 @@ from support.waiting import wait_until
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from paramo.torch.model.store import ModelStore  # noqa: E402
-from paramo.torch.run import heartbeat, recorder  # noqa: E402
+from paramo.torch.run import attempts, heartbeat  # noqa: E402
 from pytorch.fixtures.placed_model import (  # noqa: E402
     BATCHES,
     PLACEMENTS,
@@ -307,13 +307,6 @@ def test_the_label_and_the_workers_come_from_the_environment(
     run_workers(address, 2, work)
 
 
-@shared
-def test_a_worker_that_ignores_its_launcher_warns(start, monkeypatch):
-    monkeypatch.setenv("WORLD_SIZE", "2")
-    with pytest.raises(remote.DifferenceWarning, match="workers=2"):
-        start(None)
-
-
 def test_a_malformed_label_is_refused(client):
     for label in ("", " ", "a\nb", "x" * 201, 20261229):
         own = functools.partial(remote.distribute, cluster=client, run=label)
@@ -326,12 +319,13 @@ def test_a_restart_by_the_launcher_does_not_reset(start, monkeypatch):
     monkeypatch.setenv("TORCHELASTIC_RUN_ID", "none")
     monkeypatch.setenv("TORCHELASTIC_RESTART_COUNT", "0")
     for _ in range(2):  # two launches
+        monkeypatch.setattr(attempts, "_has_closed", {})  # a new process
         with pytest.raises(ZeroDivisionError):
             with (run := start(None, "reset")).optimizer:
                 run.train(BATCHES[:2]).assert_has(BATCHES[:2])
                 raise ZeroDivisionError
     monkeypatch.setenv("TORCHELASTIC_RESTART_COUNT", "1")
-    monkeypatch.setattr(recorder, "_relaunched", {})  # as in a new process
+    monkeypatch.setattr(attempts, "_has_closed", {})
     with pytest.warns(remote.DifferenceWarning, match="launcher"):
         run = start(None, "reset", seed=1)
     with run.optimizer:

@@ -165,7 +165,9 @@ def test_existing_tables_keep_their_durability(
         patch.setattr("paramo.torch.run.run.asks_for_synced", lambda _: False)
         train("servers", cluster, name, run="a", **SYNCED)
     before = durabilities(cluster, name)
-    found = train("servers", cluster, name, run="b", **SYNCED)
+    found = train(
+        "servers", cluster, name, run="b", existing="resume", **SYNCED
+    )
     torch.testing.assert_close(found, plain_weights(2))
     assert durabilities(cluster, name) == before
     [line] = (x for x in capsys.readouterr().err.split("\n") if "synced" in x)
@@ -174,30 +176,42 @@ def test_existing_tables_keep_their_durability(
 
 
 @with_tables
-def test_a_dropped_table_is_refused_or_reported_as_new(
-    placement, cluster, name, capsys
+def test_a_dropped_table_is_refused_until_an_adaptation(
+    placement, cluster, name
 ):
-    train(placement, cluster, name, run="a")
-    cluster.drop(f"{name}.rows.0")
-    with pytest.raises(paramo.InvalidArgument, match="has no (table for )?0"):
-        start(placement, cluster, name, run="b", existing="resume")
-    with pytest.warns(remote.DifferenceWarning) as seen:
-        model, optimizer = start(placement, cluster, name, run="b")
-    assert any(f"0.weight ({name}.rows.0)" in str(x.message) for x in seen)
-    with optimizer:
-        rows = model.state_dict()["0.weight"]
-        torch.testing.assert_close(rows, plain_weights(0)["0.weight"])
+    model, optimizer = start(placement, cluster, name, run="a")
+    with pytest.raises(ZeroDivisionError), optimizer:
         step(model, optimizer)
-    assert "0.weight is new" in capsys.readouterr().err
+        optimizer.checkpoint()
+        raise ZeroDivisionError
+    cluster.drop(f"{name}.rows.0")
+    for options in {"run": "a"}, {"run": "b", "existing": "resume"}:
+        with pytest.raises(paramo.InvalidArgument, match="no (table for )?0"):
+            start(placement, cluster, name, **options)
+    model, run = start(placement, cluster, name, run="b", existing="adapt")
+    with run:
+        expected = plain_weights(1) | {"0.weight": plain_weights(0)["0.weight"]}
+        torch.testing.assert_close(dict(model.state_dict()), expected)
+        step(model, run)
 
 
-def test_a_dropped_dense_layer_is_refused_or_reported_as_new(cluster, name):
+def test_a_dropped_dense_layer_is_refused(cluster, name):
     train("servers", cluster, name)
     cluster.drop(cluster.models.show(name)["entries"]["1.bias"]["table"])
     with pytest.raises(paramo.InvalidArgument, match="has no 1.bias"):
         start("servers", cluster, name, existing="resume")
-    with pytest.warns(remote.DifferenceWarning, match="table for 1.bias.* new"):
-        start("servers", cluster, name)[1].close()
+
+
+@with_tables
+def test_a_run_that_loses_a_table_does_not_publish(
+    placement, cluster, name, tmp_path
+):
+    model, optimizer = start(placement, cluster, name, run="a")
+    with pytest.raises(paramo.ParamoError), optimizer:
+        step(model, optimizer)
+        cluster.drop(f"{name}.rows.0")
+        optimizer.publish(tmp_path).result()
+    assert not paramo.Versions(name, tmp_path).list()
 
 
 def test_a_loss_is_reported_until_it_is_acknowledged(tmp_path):
@@ -208,6 +222,7 @@ def test_a_loss_is_reported_until_it_is_acknowledged(tmp_path):
     def losses_in_a_run(cluster, name, **options):
         """Returns whether the start and the publish have warned."""
         placement = name if name in PLACEMENTS else "servers"
+        options["existing"] = "resume"
         with warnings.catch_warnings(record=True) as seen:
             warnings.simplefilter("always")
             model, optimizer = start(placement, cluster, name, **options)

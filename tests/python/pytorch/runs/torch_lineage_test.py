@@ -102,19 +102,35 @@ def test_a_hybrid_that_is_killed_after_a_load_is_not_published(
 
 @pytest.mark.parametrize("is_scheduler_first", [False, True])
 def test_a_job_with_a_new_label_continues_its_own_scheduler(
-    start, is_scheduler_first
+    cluster, name, is_scheduler_first
 ):
     def train(run, scheduler, steps):
         for step in steps:
             run.train(step)
             scheduler.step()
 
-    with pytest.raises(TimeoutError), start("external", "job-1") as run:
-        train(run, scheduler := ExponentialLR(run.optimizer, 0.5), [0, 1])
+    def start_with_scheduler(label):
+        def wrap(model, plain):
+            schedulers.append(ExponentialLR(plain, 0.5))
+            options = {"name": name, "run": label, "scheduler": schedulers[-1]}
+            return remote.distribute(
+                model,
+                plain,
+                cluster,
+                dense="external",
+                existing="resume",
+                **options,
+            )
+
+        return hashed_model.Trainer(Net(cluster, f"{name}-rows"), wrap)
+
+    schedulers = []
+    with pytest.raises(TimeoutError), start_with_scheduler("job-1") as run:
+        train(run, scheduler := schedulers[-1], [0, 1])
         saved, schedule = run.save(), scheduler.state_dict()
         raise TimeoutError
-    with start("external", "job-2") as run:
-        scheduler = ExponentialLR(run.optimizer, 0.5)
+    with start_with_scheduler("job-2") as run:
+        scheduler = schedulers[-1]
         loads = [(run.load, saved), (scheduler.load_state_dict, schedule)]
         for load, state in loads[:: -1 if is_scheduler_first else 1]:
             load(state)

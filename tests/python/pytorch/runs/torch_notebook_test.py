@@ -4,7 +4,6 @@ import contextlib
 import functools
 import gc
 import itertools
-import sys
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
@@ -239,65 +238,17 @@ def test_a_batch_without_its_step_is_trained_once(start, how, zeroes):
 @released
 @pytest.mark.parametrize("is_dropped_first", [True, False])
 def test_a_loop_continues_if_a_variable_has_kept_its_batches(
-    start, monkeypatch, is_dropped_first
+    start, is_dropped_first
 ):
     with (optimizer := (run := start(None)).optimizer):
         kept = optimizer.batches(BATCHES)
-        try:
+        with contextlib.suppress(KeyboardInterrupt):
             for ids in kept:
                 if run.train([ids]).optimizer.steps == 3:
                     raise KeyboardInterrupt
-        except KeyboardInterrupt as error:  # as a notebook reports it
-            trace = error.__traceback__
-            monkeypatch.setattr(sys, "last_traceback", trace, raising=False)
         kept = None if is_dropped_first else kept
         run.train(optimizer.batches(BATCHES))
         run.train(optimizer.batches(BATCHES))
         del kept
         assert optimizer.epoch == 2
         run.assert_has(BATCHES.repeat(2, 1))
-
-
-def leave_by_break(run, wrapper=WRAPPERS["plain"]):
-    for ids in wrapper(run.optimizer.batches(BATCHES)):
-        run.train([ids])
-        break
-
-
-def leave_a_bar(run):
-    leave_by_break(run, progress_bar)
-
-
-def leave_by_return(run):
-    batches = run.optimizer.batches(BATCHES)
-    for ids in batches:
-        return run.train([ids])
-
-
-def leave_a_slice(run):
-    run.train(itertools.islice(run.optimizer.batches(BATCHES), 1))
-
-
-def leave_by_close(run):
-    with contextlib.closing(run.optimizer.batches(BATCHES)) as batches:
-        run.train([next(batches)])
-
-
-def leave_while_handling_an_error(run):
-    for ids in run.optimizer.batches(BATCHES):
-        try:
-            run.train([ids])
-            raise ZeroDivisionError
-        except ZeroDivisionError:
-            break
-
-
-@pytest.mark.parametrize("placement", ["servers", "hybrid"])
-def test_leaving_a_loop_without_an_exception_ends_the_epoch(start):
-    ways = [leave_by_break, leave_a_bar, leave_by_return, leave_a_slice]
-    ways += [leave_by_close, leave_while_handling_an_error]
-    with (run := start(None)).optimizer:
-        for epoch, leave in enumerate(ways, 1):
-            leave(run)
-            assert run.optimizer.epoch == epoch, leave
-        run.assert_has(BATCHES[:1].repeat(len(ways), 1))

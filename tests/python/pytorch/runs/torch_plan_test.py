@@ -37,6 +37,7 @@ def at_start(case):
         parameters=1,
         early=facts.Early(*[has_state] * 3, steps, tables=int(has_rows)),
         occasion=occasions.get(case.label, Occasion.UNKNOWN),
+        is_rerun=case.stored == "unfinished",  # it ended with an exception
         is_listed=case.label == "same",
         survey=facts.Survey(is_stored, phase, resets_untrained=has_job),
         is_trained=case.is_trained,
@@ -91,8 +92,30 @@ def test_a_reset_spares_a_run_that_is_under_way():
     assert decide(known).action is Action.RESET
     relaunched = decide(known._replace(occasion=Occasion.RELAUNCH))
     assert relaunched.keeps and "launcher" in relaunched.spared_run
-    survey = known.survey._replace(peers_train=True)
-    assert decide(known._replace(survey=survey)).action is Action.REJOIN
+    known = known._replace(survey=known.survey._replace(is_under_way=True))
+    assert decide(known._replace(has_peers=True)).action is Action.REJOIN
+
+
+@pytest.mark.parametrize("placement", ["job", "hybrid", "replicate"])
+def test_a_reset_of_killed_workers_is_refused(placement):
+    case = CASES[0]._replace(
+        placement=placement, stored="unfinished", existing="reset"
+    )
+    known = at_start(case)._replace(is_rerun=False)
+    survey = known.survey._replace(is_under_way=placement == "job")
+    plan = decide(known._replace(survey=survey))
+    assert plan.action is Action.REFUSE and "run=" in plan.refusal().hint
+
+
+def test_only_a_restart_continues_a_trained_model_unasked():
+    for case in start_cases.all_cases():
+        if case.is_trained and not case.existing:
+            refuses = decide(at_start(case)).action is Action.REFUSE
+            is_continued = case.stored == "finished" and case[:3:2] in [
+                ("hybrid", "unlabelled"),
+                ("replicate", "unlabelled"),
+            ]
+            assert refuses != (case.label == "same" or is_continued), case
 
 
 @pytest.mark.parametrize("label", ["new", "same"])

@@ -174,7 +174,8 @@ class Bench:
         """A refused start changes nothing, so the next case takes its model."""
         key = *case[:3], case.rows
         model = self._unchanged.pop(key, None) or self.prepare(case)
-        if start_cases.refusal(case):
+        message = start_cases.refusal(case)
+        if message and "dense layers" not in message:  # only the step fails
             self._unchanged[key] = model
         return model
 
@@ -289,7 +290,7 @@ def test_two_workers_retry_from_their_checkpoint(bench, has_own_job):
     def attempt(cluster, saved):
         script, trained = Script(FILE_RATE), []
         given = {} if has_own_job else options
-        run = script.start("servers", cluster, name, **given)
+        run = script.start("servers", cluster, name, existing="resume", **given)
         with contextlib.suppress(ZeroDivisionError), run:
             script.load(saved)
             for [batch] in run.batches(remote.Sampler(8, 1, shuffle=False)):
@@ -343,7 +344,8 @@ def test_the_notice_explains_a_load_that_loses_training(
     saved["optimizer"]["param_groups"][0]["lr"] = 0.0
     script = Script(SCRIPT_RATE)
     scheduler = torch.optim.lr_scheduler.StepLR(script.optimizer, 1)
-    with script.start("servers", bench.used, name, scheduler=scheduler):
+    options = {"existing": "resume", "scheduler": scheduler}
+    with script.start("servers", bench.used, name, **options):
         script.load(saved, lambda part: loads_optimizer or part == "model")
     said = capsys.readouterr().err
     assert ("does not repeat those batches" in said) != loads_optimizer
@@ -355,7 +357,8 @@ def test_the_notice_does_not_ask_for_a_scheduler_that_is_loaded(bench, capsys):
     name, saved = bench.prepare(CASES[0]._replace(stored="unfinished"))
     script = Script(SCRIPT_RATE)
     scheduler = torch.optim.lr_scheduler.StepLR(script.optimizer, 1)
-    with script.start("servers", bench.used, name, scheduler=scheduler):
+    options = {"existing": "resume", "scheduler": scheduler}
+    with script.start("servers", bench.used, name, **options):
         script.load(saved)
         scheduler.load_state_dict(copy.deepcopy(scheduler.state_dict()))
     said = capsys.readouterr().err
@@ -381,7 +384,7 @@ def test_a_plain_resume_prints_one_line(bench, capsys):
 def test_the_notice_follows_a_load_that_reaches_no_table(bench, capsys):
     case = CASES[0]._replace(stored="unfinished")
     (name, saved), script = bench.prepare(case), Script(SCRIPT_RATE)
-    with script.start("servers", bench.used, name) as run:
+    with script.start("servers", bench.used, name, existing="resume") as run:
         script.model[1].load_state_dict({"weight": saved["model"]["1.weight"]})
         batch = next(script.batches())  # too late for the position
         run.load_state_dict(saved["optimizer"])
@@ -452,7 +455,8 @@ def test_a_load_does_not_warn_of_runs_that_a_reset_has_discarded(
 ):
     name, saved = bench.next_model(), {}
     for label in "abcd":
-        script, existing = Script(FILE_RATE), "reset" if label == "c" else None
+        script = Script(FILE_RATE)
+        existing = "reset" if label == "c" else "resume"
         options = {"run": label, "existing": existing}
         with script.start(placement, bench.used, name, **options):
             script.load(saved)
@@ -570,7 +574,8 @@ def test_a_restarted_hybrid_takes_a_whole_plain_checkpoint(bench, capsys):
 
 def test_a_run_that_an_evaluator_has_ended_names_attach(bench):
     name = interrupted(bench, "servers")
-    Script(FILE_RATE).start("servers", bench.used, name, run="eval").close()
+    options = {"run": "eval", "existing": "resume"}
+    Script(FILE_RATE).start("servers", bench.used, name, **options).close()
     with pytest.raises(paramo.FailedPrecondition, match="torch.attach"):
         Script(FILE_RATE).start("servers", bench.used, name, run="same")
 
@@ -585,7 +590,9 @@ def test_replicate_refuses_a_checkpoint_of_undone_training(bench, tmp_path):
         bad = script.save()
     bench.used.models.resume(name, 1)
     script = Script(FILE_RATE)
-    with script.start("replicate", bench.used, name, run="b"):
+    with script.start(
+        "replicate", bench.used, name, run="b", existing="resume"
+    ):
         with pytest.raises(paramo.FailedPrecondition, match="undone"):
             script.load(bad)
         torch.testing.assert_close(script.save()["model"], good["model"])

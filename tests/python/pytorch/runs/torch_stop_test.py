@@ -164,7 +164,8 @@ def test_local_steps_end_their_period(client, address, name):
     stop(address, run.optimizer)
     with pytest.raises(remote.RunStopped):
         run.train(BATCHES[2:])
-    resumed = Trainer(functools.partial(wrap, local_steps=4), seed=1)
+    resume = functools.partial(wrap, local_steps=4, existing="resume")
+    resumed = Trainer(resume, seed=1)
     with resumed.optimizer:
         assert resumed.optimizer.steps == saved_step(client, name) == 3
         torch.testing.assert_close(

@@ -6,7 +6,7 @@ import paramo
 
 torch = pytest.importorskip("torch")
 
-from paramo.torch import DifferenceWarning, distribute  # noqa: E402
+from paramo.torch import distribute  # noqa: E402
 
 KEY = torch.tensor([1])
 
@@ -37,12 +37,12 @@ def test_frozen_rows_are_uploaded_despite_admission(client, name):
         assert model[0](KEY).item() == 7
 
 
-def test_rows_that_admission_discards_give_a_warning(client, name):
+def test_admission_refuses_to_discard_rows_and_its_remedy_works(client, name):
     model = pretrained(freeze=False)
-    with pytest.warns(DifferenceWarning, match="with admit_after"):
-        run = admitting(model, client, name, {"admit_after": 3})
-    with run:
-        assert model(KEY).item() != 7
+    options = {"admit_after": 3}
+    with pytest.raises(paramo.InvalidArgument, match='discard.*"init"'):
+        admitting(model, client, name, options)
+    with admitting(model, client, name, options | {"init": paramo.Zeros()}):
         model.load_state_dict({"weight": torch.full((3, 1), 7.0)})
         assert model(KEY).item() == 7
 
@@ -55,3 +55,8 @@ def test_options_by_name_confirm_that_admission_discards_rows(
     options = {"admit_after": 3, "init": paramo.Zeros(), "expire_after": 3600}
     with admitting(model, client, name, {"*": options} if by_name else options):
         assert model(KEY).item() == 0
+
+
+def test_a_row_limit_refuses_to_discard_rows(client, name):
+    with pytest.raises(paramo.InvalidArgument, match="max_rows would discard"):
+        admitting(pretrained(freeze=True), client, name, {"max_rows": 2})

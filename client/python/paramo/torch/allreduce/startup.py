@@ -53,12 +53,9 @@ class Startup(StartPlacement):
             raise self._saves.status.refusal()
         model.reload()
         self._saved = None if phase is Phase.RESET else self._saves.read()
-        unfinished = (
-            f"run {model.name!r} is unfinished. To start anew, pass a new "
-            f"run=, or stop all workers and call {self._reset_run}"
-        ) * (phase is Phase.UNFINISHED)
+        how_to_end = f"stop all workers and call {self._reset_run}"
         is_stored = bool(model.stored or phase)
-        return Survey(is_stored, phase, False, unfinished)
+        return Survey(is_stored, phase, False, how_to_end)
 
     def is_trained(self) -> bool:
         saved = self._saved
@@ -136,11 +133,6 @@ class Startup(StartPlacement):
             self._load_save(saved, has_moments, plan)
         elif plan.weights.dense is Source.CLUSTER:
             self._load_adapted(model.store.run(), plan.renews)
-        elif plan.lacks_save:
-            warn(
-                f"the last run of {model.name!r} has left no save, so the "
-                "dense layers start from the module's values"
-            )
         if self._loaded and not is_loaded:
             self._replica.load_own(self._loaded, takes_residuals=True)
         if self._job:

@@ -34,6 +34,7 @@ def continue_run(name: str, cluster: Cluster | None = None) -> None:
         )
     runs.delete_job(store)
     runs.update(store, lambda x: x and x[-1].update(finished=False))
+    store.note_end("continued")
     if phase:
         was_finished = phase in (Phase.FINISHED, Phase.CONTINUED)
         phase = Phase.CONTINUED if was_finished else Phase.UNFINISHED
@@ -98,7 +99,8 @@ class RunStatus:
         return FailedPrecondition(
             f"run {name!r} is finished",
             action=f"join run {name}",
-            hint="pass a new run=. Or, before starting the workers, call "
+            hint='pass a new run=, with existing="resume" or existing="reset". '
+            "Or, before starting the workers, call "
             f"paramo.torch.continue_run({name!r}) to train it further, "
             f"or paramo.torch.reset_run({name!r}) to start anew",
         )

@@ -15,7 +15,7 @@ from paramo.torch.data.position import PLACEMENT, without_position
 from paramo.torch.external.placement import External
 from paramo.torch.external.schedule import OwnSchedule
 from paramo.torch.messages import warn
-from paramo.torch.model import extras, runs, sharded_state
+from paramo.torch.model import extras, sharded_state
 from paramo.torch.model.values import decode, encode
 from paramo.torch.run import given_state
 from paramo.torch.run.facts import LateState
@@ -81,6 +81,8 @@ class Checkpoints:
             "ledger": self._run.batches.feed.current().encode(),
             "extras": sharded_state.gather(objects) if is_template else objects,
         }
+        if self._place.match.is_refused:
+            own["is_mixed"] = True
         text = base64.b64encode(encode(own)).decode()
         saved["param_groups"][0][PLACEMENT] = text
         given_state.to_one_device(saved)
@@ -91,6 +93,9 @@ class Checkpoints:
         groups = self._state.optimizer.param_groups
         given_state.complete(saved, groups, lambda x: id(x) in by_handle)
         given = _ExternalState(self._run, self._templates, saved)
+        self._place.match.check_state(
+            bool(given.own and "is_mixed" in given.own)
+        )
         load_state(self._state.decision, given)
         if given.own:
             self.tables_ahead = self._state.progress.steps - given.own["steps"]
@@ -159,7 +164,9 @@ class _ExternalState(SavedState):
         if own:
             self._load_extras(own["extras"], plan.options)
         if not plan.options:
-            schedule = self._own_schedule(own["run"], saved["param_groups"])
+            schedule = OwnSchedule(
+                state.optimizer, saved["param_groups"], state.extras
+            )
         self._place.note_checkpoint(schedule)
 
     def load_position(self, source: Source) -> None:
@@ -183,14 +190,6 @@ class _ExternalState(SavedState):
         self._place.move_to(own["steps"], epoch, ledger)
         recorder.move_start(own["steps"] - taken, team.is_leader)
         team.ranks.barrier()
-
-    def _own_schedule(self, label: str | None, groups: Any) -> OwnSchedule:
-        state = self._state
-        assert state.model is not None
-        listed = runs.read(state.model.store, since=label)
-        is_open = any(x["name"] == label and not x["finished"] for x in listed)
-        passed = list(state.extras.values())
-        return OwnSchedule(state.optimizer, groups, passed, is_open)
 
     def _load_dense(self, saved: Any, states: Any, takes_options: bool) -> None:
         optimizer = self._state.optimizer

@@ -13,7 +13,6 @@ from paramo._core import resumed_step
 from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.rules import BSP
-from paramo.torch import ddp
 from paramo.torch.data.ledger import Ledger
 from paramo.torch.data.receipts import recorded_steps
 from paramo.torch.data.stored import RECORD
@@ -21,13 +20,14 @@ from paramo.torch.external import table_types
 from paramo.torch.external.backward_wait import BackwardWait
 from paramo.torch.external.dense_values import DenseValues
 from paramo.torch.external.fsdp_waits import timing_fsdp
-from paramo.torch.external.gradients import Norms
+from paramo.torch.external.gradients import Clipping
 from paramo.torch.external.layout import Layout, Role
 from paramo.torch.external.pace import LockstepPace
 from paramo.torch.external.peer_waits import PeerWaits
 from paramo.torch.external.ranks import Ranks
 from paramo.torch.external.schedule import OwnSchedule
 from paramo.torch.external.snapshots import Snapshots
+from paramo.torch.external.step_match import StepMatch
 from paramo.torch.external.stopped_state import StoppedState
 from paramo.torch.external.team import RankTeam
 from paramo.torch.external.update import Update
@@ -100,6 +100,7 @@ class External(Placement):
         table_types.follow_fsdp(state.model.module)
         self._dense = DenseValues(state.model, self._team)
         self._stopped = StoppedState(state, state.model, self._team)
+        self.match = StepMatch(state, options.keep_tables)
         # The program may catch `RunStopped` to save a checkpoint of its own.
         state.stop.is_voted = state.stop.stays_open = True
         self.update = Update(state, state.model, self._team)
@@ -204,8 +205,6 @@ class External(Placement):
         cleanup.enter_context(job)
         self._pace.keeper.meet(team)
         self._time_waits(cleanup)
-        if not any(x.requires_grad for x in self._model.parts.names):
-            cleanup.enter_context(ddp.with_stand_in(self._model.module))
         registry(state.cluster).pushes = self._pace.pushes
         found = ranks.run_on(team.layout.leader, self._read_progress)
         progress = state.progress
@@ -219,15 +218,29 @@ class External(Placement):
         if plan.moments.dense is Source.CLUSTER:
             self._stopped.load()
             self._needs_checkpoint = not self._stopped.has_all_moments()
+        if progress.steps and not self._has_dense and self._needs_dense():
+            self.match.await_load()
         team.settle = self.settle
         team.snapshots = self.snapshots = Snapshots(
             state, self._model, team, token, options.timeout
         )
-        self._norms = Norms(team, tables.groups())
-        cleanup.callback(self._norms.close)
+        self.clipping = Clipping(team, tables.groups())
+        cleanup.callback(self.clipping.close)
         self.update.dense.refuse_own_steps(
             "would leave out the tables", cleanup
         )
+
+    def _needs_dense(self) -> bool:
+        """Returns whether some rank trains dense layers that may be of another
+        step than the tables. All ranks call it."""
+        state = self._state
+        plan = state.decision.plan
+        trains = any(x.requires_grad for x in self._model.parts.names)
+        is_own = state.pipeline.tables.left_at == state.progress.steps
+        # Only the rank that began knows that the tables took an early load.
+        is_early = plan.weights.tables in (Source.EARLY, Source.PARTLY)
+        counts = self._team.ranks.reduce([trains and not is_own, is_early])
+        return bool(counts[0] and not counts[1])
 
     def _time_waits(self, cleanup: contextlib.ExitStack) -> None:
         timing = self._state.timing
@@ -244,19 +257,18 @@ class External(Placement):
             cleanup.enter_context(timing_fsdp(self._model.module, self._waits))
 
     def before_step(self) -> None:
+        self.match.check()
         self.snapshots.keep_promises()
-        schedule = self._schedule
-        self._schedule = None
-        if schedule and schedule.settle():
+        if self._schedule and self._schedule.settle():
             self._state.decision.learn(continues_schedule=True)
+        self._schedule = None
 
     def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
         self._backward_wait.end()
-        self._norms.forget()
         self._stopped.before_step()
         if self._needs_checkpoint:
             self._needs_checkpoint = False
-            self._warn_of_missing_checkpoint()
+            self._warn_of_new_moments()
         push, verdict = self.update.reduce(step)
         self._waits.collect()  # the step's checks have waited for the device
         if push and self._pace.relay and not self._team.is_reader:
@@ -280,7 +292,11 @@ class External(Placement):
             changes=self._state.last_step.describe(),
         )
 
+    def flush(self, is_stopping: bool) -> None:
+        self.match.check()
+
     def inspect(self, facts: SaveFacts) -> SaveFacts:
+        self.match.check()
         ranks = self._team.ranks
         if not ranks.are_connected:
             return facts._replace(obstacle=Obstacle.NO_GROUP)
@@ -382,7 +398,7 @@ class External(Placement):
         self.role.starts.list_start()
         return steps, epoch, has_dense, self.role.starts.start
 
-    def _warn_of_missing_checkpoint(self) -> None:
+    def _warn_of_new_moments(self) -> None:
         state = self._state
         steps = self._state.progress.steps
         if not steps:
@@ -390,13 +406,7 @@ class External(Placement):
         load = (
             "Load a checkpoint of the model and the optimizer after distribute"
         )
-        is_own = state.pipeline.tables.left_at == steps
-        if not (self._has_dense or is_own or self._has_loaded_weights()):
-            warn(
-                f"the tables of {state.name!r} resume at step {steps}, but the "
-                f"dense layers start from the program's values. {load}"
-            )
-        elif not self._stopped.has_all_moments():
+        if not self._stopped.has_all_moments():
             warn(
                 f"{state.name!r} resumes at step {steps}, but the moments of "
                 f"the program's other optimizers start anew. {load}, or pass "

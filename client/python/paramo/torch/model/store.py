@@ -26,6 +26,7 @@ from paramo.torch.model.manifest import Entry, Manifest
 from paramo.torch.names import table_name
 
 ALIVE = "alive"
+ATTEMPT = "attempt"
 CHECKPOINTS = "checkpoints"
 PUBLISHER = "publisher"
 RUNS = "runs"
@@ -78,7 +79,7 @@ class ModelStore:
         self.cluster = cluster
         self.name = name
         self.table = table_name(f"{name}.model")
-        small = "manifest", "run", RUNS, ALIVE, PUBLISHER
+        small = "manifest", "run", RUNS, ALIVE, ATTEMPT, PUBLISHER
         self.records = ReusedRecords(cluster, self.table, small)
         self._shown: Manifest | None = None
         self._pinned: int | None = None
@@ -213,6 +214,16 @@ class ModelStore:
         write.check = check or write.check
         if held is None or entries is not None:
             self._commit(write, entries, dense)
+
+    def note_end(self, end: str) -> None:
+        """Says how the last attempt has ended; see run/attempts.py."""
+
+        def add(stored: bytes | None) -> bytes:
+            found = json.loads(stored) if stored else {}
+            return json.dumps(found | {"end": end}).encode()
+
+        self.check_name()
+        self.edit(ATTEMPT, add)
 
     def await_turn(self, rank: int) -> None:
         """Spreads commits that all workers make at one step over time.

@@ -16,7 +16,7 @@ from paramo.cluster import Cluster
 from paramo.default_cluster import default_cluster
 from paramo.internal import Link
 from paramo.job import Job
-from paramo.rules import Sync
+from paramo.rules import BSP, Sync
 from paramo.torch import foreign
 from paramo.torch.data.position import Position
 from paramo.torch.messages import check_existing, invalid
@@ -24,16 +24,15 @@ from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.optimizers import wrapped
 from paramo.torch.optimizers.base import RunOptimizer
-from paramo.torch.registry import default_model_name
+from paramo.torch.registry import default_model_name, registry
 from paramo.torch.run import process
 from paramo.torch.run.label import label_of
-from paramo.torch.run.launch import count_workers
 from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
 from paramo.torch.servers.placement import OnServers, untrained
 from paramo.torch.step import optimizer_state
 from paramo.torch.table import combined, translate
-from paramo.torch.team import team_of
+from paramo.torch.team import count_workers, team_of
 
 _DENSE_OPTIONS = inspect.signature(Cluster.dense).parameters.keys()
 
@@ -41,7 +40,7 @@ _DENSE_OPTIONS = inspect.signature(Cluster.dense).parameters.keys()
 class DistributedOptimizer(RunOptimizer):
     """Pushes all gradients and pulls the parameters in one call at `step`.
 
-    With `sync`, all workers start from the values of rank 0, which is $RANK if
+    In a job, all workers start from the values of rank 0, which is $RANK if
     $WORLD_SIZE is the number of workers.
 
     It rejects `dampening`, `lr_decay`, `amsgrad`, `centered` and RMSprop's
@@ -60,11 +59,11 @@ class DistributedOptimizer(RunOptimizer):
             It may be TorchRec's `CombinedOptimizer`.
         cluster: by default, a connection to $PARAMO_ADDRESS.
         sync: joins a job with this policy. Without it, steps belong to the
-            enclosing `cluster.job`, if there is one.
+            enclosing `cluster.job`, or else several workers use BSP.
         name: of the job and the tensors. A connection's open optimizers are
             called "dense", "dense-2" and so on by default.
-        workers, timeout: as for `Cluster.job`. With `sync` and a label,
-            `workers` is $WORLD_SIZE by default, and otherwise 1.
+        workers, timeout: as for `Cluster.job`. `workers` is $WORLD_SIZE, or the
+            size of the process group, so pass 1 if each process trains alone.
         run: a label of at most 200 characters; by default $PARAMO_RUN. The same
             label resumes everything. A new one applies `existing` once, and
             takes the epoch, the schedule and all options from the script.
@@ -72,8 +71,8 @@ class DistributedOptimizer(RunOptimizer):
             waits for the servers longer than `timeout`, or 600 s, returns and
             is completed later; other calls raise DeadlineExceeded until then.
         existing: "resume" or "reset" weights that the cluster already has, or
-            "adapt" them to a changed `model`. The default resumes with a
-            warning.
+            "adapt" them to a changed `model`. A trained model needs this
+            argument, except in a restart or while the job's workers train it.
         compress: "topk:RATIO" or "sign", for dense gradients. `state_dict`
             then includes this worker's residuals, and `close` stores them.
         model: makes this module a model in the cluster, with its buffers and
@@ -89,7 +88,9 @@ class DistributedOptimizer(RunOptimizer):
         InvalidArgument: the servers have no rule for the optimizer.
         SchemaMismatch: existing weights have another shape, rule or block.
         RunFinished: the run of this label has finished.
-        FailedPrecondition: another run is alive, or has replaced this one.
+        FailedPrecondition: a trained model lacks `existing`, a reset without a
+            label may be the restart of killed workers, or another run is alive
+            or has replaced this one.
     """
 
     _paramo_run: Run[OnServers]
@@ -137,13 +138,12 @@ class DistributedOptimizer(RunOptimizer):
                 "scheduler=, scaler=, state= and run= are saved with a model",
                 "pass model=, or call distribute",
             )
-        if workers is None:
-            workers = count_workers(None, label) if sync else 1
         super().__init__(optimizer.param_groups, optimizer.defaults)
         self.param_groups = optimizer.param_groups
         self.optimizer = optimizer
         vars(self)["state"] = optimizer_state.AbsentState(optimizer)
         cluster = cluster or default_cluster()
+        sync, workers = _choose_job(cluster, sync, workers)
         if model is not None:
             is_alone = workers == team_of(cluster).size == 1
             foreign.check_batch_norm(model, "servers", is_alone)
@@ -191,7 +191,7 @@ class DistributedOptimizer(RunOptimizer):
     @state.setter
     def state(self, value: Any) -> None:
         if "state" in vars(self):
-            self.state._report()
+            self.state.clear()  # refuses, unless no rule has moments
         else:
             vars(self)["state"] = value
 
@@ -283,6 +283,21 @@ class DistributedOptimizer(RunOptimizer):
         return "\n".join(lines)
 
 
+def _choose_job(
+    cluster: Cluster, sync: Sync | None, workers: int | None
+) -> tuple[Sync | None, int]:
+    """Returns `sync=` and `workers=` with their defaults. Without `sync`, a run
+    trains in the job that its connection has."""
+    member = Link(cluster).member
+    if sync is None and member:
+        is_shared = member.job in registry(cluster).job_users
+        if not (is_shared and member.workers == count_workers(workers) > 1):
+            return None, workers or 1
+        return member.job.sync, member.workers
+    workers = count_workers(workers)
+    return sync or (None if workers == 1 else BSP()), workers
+
+
 def of_converted(
     model: nn.Module, reasons: dict[Tensor, str], *args: Any, **options: Any
 ) -> DistributedOptimizer:
@@ -292,6 +307,6 @@ def of_converted(
     """
     made = DistributedOptimizer(*args, model=model, **options)
     made._reasons = reasons
-    if options.get("sync"):
+    if made._paramo_run.placement.needs_job():
         made._paramo_run.placement.share(untrained(model))
     return made

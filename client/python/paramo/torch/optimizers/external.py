@@ -27,7 +27,6 @@ from paramo.torch.run.state import Policy
 from paramo.torch.step.prefetcher import unwrap
 from paramo.torch.step.table_set import hiding_tables
 
-_ACCELERATE_PREPARES = "accelerate.optimizer", "__init__"  # it moves the state
 _POLICY = Policy(
     returns_ack=False,
     saves_together=True,
@@ -54,6 +53,9 @@ class ExternalOptimizer(RunOptimizer):
             a tensor-parallel layer, or are the stages of one pipeline.
         keep_tables: loading a checkpoint leaves the cluster's tables, their
             step and their data position alone, if they have been trained.
+            Otherwise tables that resume without dense layers of their step make
+            `step`, `checkpoint`, `publish` and `close` raise FailedPrecondition
+            until the program has loaded a checkpoint.
         scheduler, scaler, state: `state_dict` then includes these objects. A
             checkpoint of another `run=` leaves the scheduler as it is.
         lease: seconds for which a rank may be silent. A restart waits this
@@ -66,7 +68,8 @@ class ExternalOptimizer(RunOptimizer):
     Raises:
         InvalidArgument: the calls are in a wrong order, or the ranks disagree.
         RunFinished: the run of this label has finished.
-        FailedPrecondition: another run is alive.
+        FailedPrecondition: a trained model lacks `existing`, or another run is
+            alive.
     """
 
     _paramo_run: Run[External]
@@ -165,9 +168,13 @@ class ExternalOptimizer(RunOptimizer):
     def clip_grad_norm_(
         self, max_norm: float, norm_type: float = 2.0
     ) -> Tensor:
-        """Calls PyTorch's function of this name on all its parameters."""
+        """As `DistributedOptimizer.clip_grad_norm_`, with an exact dense part.
+
+        PyTorch's function is exact, and exchanges the shared rows.
+        """
         parameters = [p for x in self.param_groups for p in x["params"]]
-        return nn.utils.clip_grad_norm_(parameters, max_norm, norm_type)
+        with self._paramo_run.placement.clipping.approximating():
+            return nn.utils.clip_grad_norm_(parameters, max_norm, norm_type)
 
     def batches(
         self, loader: Iterable[Any], *, accumulate: int | None = None
@@ -185,7 +192,7 @@ class ExternalOptimizer(RunOptimizer):
     def state_dict(self) -> dict[str, Any]:
         """Returns the wrapped optimizer's state, the tables' moments, the step
         and the position in the data. It needs no other rank."""
-        if callers.arguments_of(*_ACCELERATE_PREPARES):
+        if callers.accelerate_prepares():
             with hiding_tables(self.optimizer) as dense:
                 return dense.state_dict()
         return self._paramo_checkpoints.save()
@@ -200,7 +207,7 @@ class ExternalOptimizer(RunOptimizer):
             InvalidArgument: groups or moments do not fit, a loop over `batches`
                 is under way, or `keep_tables` would keep older tables.
         """
-        if callers.arguments_of(*_ACCELERATE_PREPARES):
+        if callers.accelerate_prepares():
             with hiding_tables(self.optimizer) as dense:
                 dense.load_state_dict(state_dict)
         else:

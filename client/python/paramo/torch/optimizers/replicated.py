@@ -30,7 +30,7 @@ from paramo.torch.optimizers import scaling
 from paramo.torch.optimizers.base import RunOptimizer
 from paramo.torch.run import process
 from paramo.torch.run.label import label_of
-from paramo.torch.run.launch import count_workers
+from paramo.torch.team import count_workers
 from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
 from paramo.torch.step import accelerated, clipping
@@ -56,14 +56,13 @@ class ReplicatedOptimizer(RunOptimizer):
             object in its place.
         cluster: by default, a connection to $PARAMO_ADDRESS.
         workers: how many must be present for the run to start. The default is
-            $WORLD_SIZE for a run with a label, and otherwise 1.
+            $WORLD_SIZE, or else the size of the process group, or 1.
         min_workers, max_workers: bound their number later. Workers beyond
             `max_workers`, which is `workers` by default, wait as spares.
         name: of the model in the cluster.
         run: a label, as for `DistributedOptimizer`. With it, `checkpoint_steps`
             is 200 by default.
-        existing: "resume", "reset" or "adapt" what the cluster has of it. The
-            default resumes. A reset spares an unfinished run that has a save.
+        existing: as for `DistributedOptimizer`.
         scheduler, scaler: a learning-rate scheduler and a `GradScaler`.
         state: further objects with `state_dict` and `load_state_dict`.
         steps, epoch: of a checkpoint that the program has loaded, unless the
@@ -89,8 +88,8 @@ class ReplicatedOptimizer(RunOptimizer):
         InvalidArgument: an argument is invalid, or the model or the options
             differ from those of the other workers.
         RunFinished: the run of this label has finished.
-        FailedPrecondition: another run is alive, or a run without a label is
-            finished; see `continue_run` and `reset_run`.
+        FailedPrecondition: as for `DistributedOptimizer`, or a run without a
+            label is finished; see `continue_run` and `reset_run`.
         DeadlineExceeded: workers are missing, or no rank became free.
     """
 
@@ -143,7 +142,7 @@ class ReplicatedOptimizer(RunOptimizer):
         label = label_of(run)
         if workers is None and max_workers is not None and not label:
             workers = 1  # the others join later
-        network["size"] = check_count("workers", count_workers(workers, label))
+        network["size"] = check_count("workers", count_workers(workers))
         is_alone = (max_workers or network["size"]) == 1
         foreign.check_batch_norm(model, "allreduce", is_alone)
         if label and checkpoint_steps is None:

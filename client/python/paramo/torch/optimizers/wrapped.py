@@ -7,7 +7,7 @@ from typing import Any
 
 from torch.optim import Optimizer
 
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import invalid
 from paramo.torch.private import POST_HOOKS, PRE_HOOKS
 from paramo.torch.step.table_set import TableSet
 from paramo.torch.table.rows import by_handle
@@ -16,11 +16,12 @@ from paramo.torch.table.rows import by_handle
 def link(wrapper: Any, tables: TableSet) -> None:
     """Installs hooks on `wrapper.optimizer`, and shares its step hooks.
 
-    Its checkpoints leave out the tables that the wrapper added to the first
-    group, so that they have the sizes that the program gave to the groups.
+    Its loads leave out the tables that the wrapper added to the first group, so
+    that the groups have the sizes that the program gave them.
     """
     inner = wrapper.optimizer
     refs = (weakref.ref(wrapper), weakref.ref(tables))
+    is_open = True  # also if the program has dropped the wrapper
 
     def hide_tables(*_: Any) -> None:
         if held := refs[1]():
@@ -32,17 +33,21 @@ def link(wrapper: Any, tables: TableSet) -> None:
         if held := refs[1]():
             held.list_adopted()
 
+    def refuse_own_step(optimizer: Optimizer, *_: Any) -> None:
+        if not hasattr(optimizer, "optimizer"):  # the wrapper shares this hook
+            _check_own(optimizer, "step", is_open)
+
+    def note_close() -> None:
+        nonlocal is_open
+        is_open = False
+
+    wrapper._paramo_run.cleanup.callback(note_close)
     inner.register_state_dict_pre_hook(
-        lambda _: warn(
-            "the moments are on the servers; call state_dict on the "
-            "DistributedOptimizer"
-        )
+        lambda optimizer: _check_own(optimizer, "state_dict", is_open)
     )
-    inner.register_state_dict_pre_hook(hide_tables)
-    inner.register_state_dict_post_hook(show_tables)
     inner.register_load_state_dict_pre_hook(hide_tables)
     inner.register_load_state_dict_post_hook(show_tables)
-    inner.register_step_pre_hook(_before_local_step)
+    inner.register_step_pre_hook(refuse_own_step)
     for hooks in (PRE_HOOKS, POST_HOOKS):
         setattr(wrapper, hooks, getattr(inner, hooks))
 
@@ -71,18 +76,13 @@ def with_hooks(step: Callable[..., Any]) -> Callable[..., Any]:
     return hooked
 
 
-def _before_local_step(optimizer: Optimizer, *_: Any) -> None:
-    if hasattr(optimizer, "optimizer"):  # the wrapper shares this hook
-        return
+def _check_own(optimizer: Optimizer, method: str, is_open: bool) -> None:
+    """After `close`, only an optimizer without tables may train on locally."""
     held = (p for group in optimizer.param_groups for p in group["params"])
-    if any(id(p) in by_handle for p in held):
+    if is_open or any(id(p) in by_handle for p in held):
         raise invalid(
-            "this optimizer was wrapped, and its own step() trains no tables",
-            "call step() on the optimizer that distribute has returned, while "
-            "that optimizer is open",
+            f"this optimizer was wrapped, and its own {method}() does not "
+            "reach the cluster's model",
+            f"call {method}() on the optimizer that distribute has returned, "
+            "while that optimizer is open",
         )
-    warn(
-        "this optimizer was wrapped, and its own step() uses neither the "
-        "servers' moments nor the other workers' gradients; call step() "
-        "on the DistributedOptimizer"
-    )

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-
+from paramo.errors import InvalidArgument
 from paramo.internal import Link
 from paramo.torch.data import receipts
 from paramo.torch.messages import ADAPT, RESTORE, invalid, say, warn
@@ -24,35 +23,28 @@ def asks_for_synced(state: RunState) -> bool:
     return bool(dense and dense.durability == "synced")
 
 
-def find_dropped(model: BoundModel, present: Collection[str]) -> dict[str, str]:
-    """Returns the tables of the stored model that the start will create anew,
-    by the name of their parameter.
-
-    Args:
-        present: the cluster's tables.
-    """
+def find_dropped(model: BoundModel) -> list[str]:
+    """Lists the parameters of the stored model whose tables are gone, and which
+    a start would therefore create anew."""
+    if not any(entry.table for entry in model.entries.values()):
+        return []
+    present = {table["name"] for table in model.cluster.tables()}
     tables = model.parts.tables.items()
     resumed = {name for name, x in tables if x.winner is not Winner.LOCAL}
     resumed |= set(model.parts.names.values())
-    return {
-        name: entry.table
+    return [
+        f"{name} ({entry.table})"
         for name, entry in model.entries.items()
         if name in resumed and not entry.unused
         if entry.table and entry.table not in present
-    }
+    ]
 
 
-def report_dropped(
-    model: BoundModel, dropped: dict[str, str], refuses: bool
-) -> None:
-    """Warns of the result of `find_dropped`, or raises InvalidArgument."""
-    tables = ", ".join(f"{name} ({x})" for name, x in dropped.items())
-    problem = f"the cluster's {model.name!r} has no table for {tables}"
-    if refuses:
-        raise invalid(problem, f"after a drop, {RESTORE}; or {ADAPT}")
-    warn(
-        f"{problem}, as after a drop. Each such table is new and untrained, "
-        f"while the rest of the model resumes. To get it back, {RESTORE}"
+def lost_tables(model: BoundModel, dropped: list[str]) -> InvalidArgument:
+    """Returns the error for the result of `find_dropped`."""
+    return invalid(
+        f"the cluster's {model.name!r} has no table for {', '.join(dropped)}",
+        f"after a drop, {RESTORE}; or {ADAPT}, with a new label if it has one",
     )
 
 

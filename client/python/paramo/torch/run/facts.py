@@ -20,6 +20,7 @@ class Kind(enum.Enum):
 class Occasion(enum.Enum):
     UNKNOWN = enum.auto()  # the run has no label
     RELAUNCH = enum.auto()  # no label, but the launcher has restarted the run
+    CONTINUED = enum.auto()  # no label, but `continue_run` was called
     NEW = enum.auto()  # no worker has taken a step with the label
     RESTART = enum.auto()
 
@@ -29,16 +30,16 @@ class Survey(NamedTuple):
 
     Attributes:
         phase: None if no run has recorded one.
-        peers_train: this worker joins peers that are past their start.
-        unfinished: tells the user which run is unfinished, and how to end it.
+        is_under_way: this worker has joined a job that is past its start.
+        how_to_end: says how to end the unfinished job or group.
         resets_untrained: the workers can discard an untrained model together.
         is_unrecorded: release 0.2.0 has left trained values, but no manifest.
     """
 
     is_stored: bool
     phase: Phase | None = None
-    peers_train: bool = False
-    unfinished: str = ""
+    is_under_way: bool = False
+    how_to_end: str = ""
     resets_untrained: bool = False
     is_unrecorded: bool = False
 
@@ -131,17 +132,18 @@ class Facts(NamedTuple):
 
     Attributes:
         tables, parameters: the module's numbers of tables and dense parameters.
-        is_rerun: this thread has just ended its earlier run of the model.
+        is_rerun: the last attempt has failed, or this thread has just ended it.
         is_listed: an earlier start has listed the label, and took no step.
         is_trained: the stored model has taken a step. The start checks this
             only if the answer changes the action.
+        has_peers: other workers or optimizers train the model. The start
+            checks this under the same condition.
         has_dense_layers: a resume takes the dense layers from the cluster.
         saved: None until the start has looked for stored dense layers.
         data: the kind of data in the stored position, or "". The start reads
             the position only if another position may replace it.
         separate: the tables that do not follow the model, because they are
             shared or empty, or their modules have an `existing=` of their own.
-        dropped: the parameters whose tables the trained model has lost.
         missing: the dense tensors that a resumed model has never stored.
         keeps_tables: `keep_tables=True` applies.
         checkpoint: the origin of the weights that the script has loaded last.
@@ -165,11 +167,11 @@ class Facts(NamedTuple):
     is_listed: bool = False
     survey: Survey = Survey(is_stored=False)
     is_trained: bool = True
+    has_peers: bool = False
     has_dense_layers: bool = True
     saved: Saved | None = None
     data: str = ""
     separate: tuple[str, ...] = ()
-    dropped: tuple[str, ...] = ()
     missing: tuple[str, ...] = ()
     keeps_tables: bool = False
     checkpoint: Checkpoint | None = None

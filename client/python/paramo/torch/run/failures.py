@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from paramo.errors import ParamoError
 from paramo.internal import Link
 from paramo.job import _describe_error, _is_failure
+from paramo.torch.run import attempts
 from paramo.torch.run.label import RunFinished
 from paramo.torch.run.state import RunState
 
@@ -16,6 +17,7 @@ from paramo.torch.run.state import RunState
 @contextlib.contextmanager
 def leaving(state: RunState, error: BaseException | None) -> Iterator[None]:
     """Surrounds the code in which a worker leaves its job or its listing."""
+    attempts.note_error(state, error)
     has_failed = _is_failure(error)
     job = state.listing.find_entered() if has_failed else None
     if job:  # it gets the run's name only at the first step
@@ -32,6 +34,7 @@ def leaving(state: RunState, error: BaseException | None) -> Iterator[None]:
 def report_abandoned(state: RunState, error: BaseException | None) -> None:
     """Lets a run fail whose connection closes with an error, before the run."""
     if error is None or not _is_failure(error):
+        attempts.note_error(state, error)
         return
     with leaving(state, error):
         if state.policy.has_tables and (member := Link(state.cluster).member):

@@ -46,6 +46,7 @@ class RunHeartbeat:
         self._lock = threading.Lock()
         self._stopped = threading.Event()
         self._version = 0  # of the last heartbeat
+        self._ended: int | None = None  # the version of a run that is over
         self._scope_at_start = ""
         self._thread: threading.Thread | None = None
         self._apart: Records | None = None  # on the heartbeats' connection
@@ -85,8 +86,13 @@ class RunHeartbeat:
 
     def check_unused(self, hint: str) -> None:
         """Raises FailedPrecondition if another process trains the model."""
-        if self._read()[0].get("process") != _process():
-            self._await_end(hint)
+        found, version = self._read()
+        if found.get("process") != _process() and version != self._ended:
+            self._ended = self._await_end(hint)
+
+    def version(self) -> int:
+        """Returns a number that changes while a run without a job is alive."""
+        return self._read()[1]
 
     def has_lone_worker(self) -> bool:
         """Returns whether the last run has one worker and no job, and has not

@@ -14,6 +14,7 @@ from paramo.torch.messages import invalid, say, warn
 from paramo.torch.model import runs
 from paramo.torch.model.store import ModelStore, Phase
 from paramo.torch.run.heartbeat import RunHeartbeat
+from paramo.torch.run.plan import trained_model
 
 LABEL_CHARACTERS_MAX = 200
 FIRST = "first"  # stands for the name of a model's first optimizer
@@ -68,14 +69,17 @@ class Label:
         self._started_at = time.monotonic()
         self._is_checked = False
 
-    def admit(self) -> None:
+    def admit(self, existing: str | None) -> None:
         """Checks and claims the label, before the worker joins its peers.
 
         Raises:
             RunFinished: the run has finished.
-            FailedPrecondition: another run is alive, or has replaced this one.
+            FailedPrecondition: another run is alive, or has replaced this one,
+                or a new label on a trained model lacks `existing`.
         """
         self.check_open()
+        if not existing and self._follows_training():
+            raise trained_model(self._store.name, self.text)
         self._heartbeat.claim(self._prepare)
         self._continue_model()
         runs.archive(self._store)
@@ -208,7 +212,8 @@ class Label:
         if member and member.first_clock:
             # The worker that this one replaces stays live until its lease
             # expires, but will never end the run.
-            member.await_heartbeats(self._started_at)
+            link = Link(self._store.cluster)
+            link.await_heartbeats(member.job.name, self._started_at)
         self._edit(end)
         self._heartbeat.note_finish()
 
@@ -230,6 +235,16 @@ class Label:
                 "which stay listed as finished. To train those again, undo "
                 "them with `paramo model resume`"
             )
+
+    def _follows_training(self) -> bool:
+        """The plan would refuse too, but only after the claim has deleted the
+        job of the last run, which may yet be restarted."""
+        listed = runs.read(self._store)
+        run = self._store.run()
+        if self._find(listed) or run.get("phase") == Phase.RESET.value:
+            return False
+        last = (x for x in listed[-1:] if x["name"] == run.get("label"))
+        return bool(run.get("step")) or any(x["optimizers"] for x in last)
 
     def _prepare(self) -> None:
         """Runs on one worker, while the others wait for its claim."""

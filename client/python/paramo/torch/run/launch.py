@@ -9,25 +9,7 @@ import socket
 from pathlib import Path
 from typing import Any
 
-from paramo.torch.messages import warn
-
 _TOKEN = secrets.token_hex(8)  # a restarted container has the same process id
-
-
-def count_workers(workers: int | None, label: str | None) -> int:
-    """Returns `workers=`, whose default with a label is $WORLD_SIZE.
-
-    Without a label, each rank may train a model of its own.
-    """
-    size = os.getenv("WORLD_SIZE", "")
-    if workers is not None or not size.isdecimal() or int(size) < 2:
-        return 1 if workers is None else workers
-    if label is None:
-        warn(
-            f"WORLD_SIZE is {size}, but this worker trains alone. To train "
-            f"together, pass workers={size} or run=; to confirm, workers=1"
-        )
-    return int(size) if label else 1
 
 
 def mark() -> dict[str, Any] | None:
@@ -68,6 +50,19 @@ def restarts(earlier: dict[str, Any] | None, own: Any) -> bool:
             return True
     is_later: bool = own.get("attempt", 0) > earlier.get("attempt", 0)
     return is_later or own.get("process") != earlier.get("process")
+
+
+def may_restart(earlier: dict[str, Any] | None, own: Any) -> bool:
+    """As `restarts`, but also true if only another host's worker can tell."""
+    if not (earlier and own) or own["id"] != earlier["id"]:
+        return False
+    has_hosts = os.getenv("LOCAL_WORLD_SIZE") != os.getenv("WORLD_SIZE")
+    return restarts(earlier, own) or ("slot" in own and has_hosts)
+
+
+def is_repeated() -> bool:
+    """Whether the launcher counts a restart, for a run that keeps no mark."""
+    return bool((mark() or {}).get("attempt"))
 
 
 def _slot() -> str | None:

@@ -62,9 +62,7 @@ def describe(plan: StartPlan, steps: int, rates: Sequence[float]) -> str:
     notes = list(_notes(plan, steps))
     notes += _rate_notes(plan, rates)
     hint = ""
-    if plan.keeps and not (plan.is_requested or has_loaded):
-        hint = ' To start anew, pass existing="reset".'
-    elif plan.renews and Source.CLUSTER in plan.weights and not has_loaded:
+    if plan.renews and Source.CLUSTER in plan.weights and not has_loaded:
         hint = ' To start from weights you loaded, pass existing="reset".'
     sources = {*_used(facts, plan.weights), *_used(facts, plan.moments)}
     if sources == {Source.CLUSTER} and not (has_loaded or notes):
@@ -116,9 +114,6 @@ def _notes(plan: StartPlan, steps: int) -> Iterator[str]:
     if facts.separate and plan.weights.tables is not Source.EARLY:
         source = _WEIGHTS[Source.SCRIPT if plan.keeps else Source.CLUSTER]
         yield f"as an exception, {', '.join(facts.separate)} is {source}"
-    if facts.dropped:
-        names = ", ".join(facts.dropped)
-        yield f"as an exception, {names} is new, because its table is gone"
     if _lacks_layers(plan):
         names = ", ".join(facts.missing)
         yield f"the cluster lacks {names}, so the module keeps its own values"

@@ -25,7 +25,7 @@ from paramo.torch.run.facts import (
 from paramo.torch.table.spec import Winner
 
 _GROUPS = Kind.HYBRID, Kind.REPLICATE
-_RESTARTS = Occasion.RESTART, Occasion.RELAUNCH
+_RESTARTS = Occasion.RESTART, Occasion.RELAUNCH, Occasion.CONTINUED
 
 
 class Action(enum.Enum):
@@ -34,6 +34,7 @@ class Action(enum.Enum):
     GIVE_WAY = enum.auto()  # the same at the first step, if none has trained
     RESUME = enum.auto()  # from the cluster's values
     REJOIN = enum.auto()  # the same, while other workers train them
+    REFUSE = enum.auto()  # the program must say what it means; see `refusal`
 
 
 class Source(enum.Enum):
@@ -83,7 +84,6 @@ class StartPlan:
         existing: the argument, or the value that the label implies.
         epoch: the epoch of a position that comes from a checkpoint.
         discards_save: the program had not asked for its last run's save.
-        lacks_save: a new run finds no dense layers to continue.
         state: the plan for the last load of an optimizer's state.
     """
 
@@ -96,7 +96,6 @@ class StartPlan:
     rate: Source
     epoch: int
     discards_save: bool = False
-    lacks_save: bool = False
     state: StatePlan | None = None
 
     @property
@@ -122,17 +121,20 @@ class StartPlan:
 
     @property
     def is_requested(self) -> bool:
-        return bool(self.existing) or self.facts.occasion is Occasion.RESTART
+        is_asked = self.facts.occasion in (Occasion.RESTART, Occasion.CONTINUED)
+        return bool(self.existing) or is_asked
 
     @property
     def spared_run(self) -> str:
         """Says why a requested reset resumes, unless the label explains it."""
-        if self.existing != "reset" or self.action is Action.RESET:
+        facts = self.facts
+        if self.existing != "reset" or not self.keeps or facts.label:
             return ""
-        if self.facts.occasion is Occasion.RELAUNCH:
+        if facts.occasion is Occasion.RELAUNCH:
             return "the launcher has restarted it"
-        is_restart = self.facts.occasion is Occasion.RESTART
-        return "" if is_restart else self.facts.survey.unfinished
+        if self.action is Action.REJOIN or facts.has_peers:
+            return "its job or group is still running"
+        return "continue_run was called"
 
     @property
     def winner(self) -> Winner | None:
@@ -141,6 +143,31 @@ class StartPlan:
             return Winner.LOCAL
         is_continued = self.facts.survey.phase is Phase.CONTINUED
         return Winner.CLUSTER if self.is_requested or is_continued else None
+
+    def refusal(self) -> FailedPrecondition:
+        """Returns the error for the action REFUSE."""
+        facts = self.facts
+        if not self.existing:
+            return trained_model(facts.name, facts.label)
+        return FailedPrecondition(
+            f"the last run of {facts.name!r} is unfinished, and without a "
+            'label existing="reset" cannot tell a new run from its restart',
+            action=f"start a run of {facts.name}",
+            hint="to start anew, pass run= with a new label, or "
+            f'{facts.survey.how_to_end}. To continue, pass existing="resume"',
+        )
+
+
+def trained_model(name: str, label: str | None) -> FailedPrecondition:
+    """Returns the error for a start on a trained model without `existing=`."""
+    return FailedPrecondition(
+        f"the cluster already has a trained model {name!r}"
+        + f", and run {label!r} is new" * bool(label),
+        action=f"start a run of {name}",
+        hint='pass existing="resume" to train it further, or existing="reset" '
+        "to discard it and start from the module's values. To keep both "
+        "models, pass another name=",
+    )
 
 
 def decide(facts: Facts) -> StartPlan:
@@ -186,29 +213,39 @@ def _from_script(facts: Facts) -> StartPlan:
 
 
 def _choose_action(facts: Facts, existing: str | None) -> Action:
-    """A restarted worker has the arguments of its first start, so a reset never
-    discards a run that is known to be unfinished. A notebook that runs a cell
-    without a label again is no such worker."""
+    """A restarted worker has the arguments of its first start, so a restart
+    continues whatever `existing` says."""
     survey = facts.survey
-    phase = facts.survey.phase
-    if survey.peers_train:
-        return Action.REJOIN
+    phase = survey.phase
+    resets = existing == "reset"
     is_new = facts.occasion is Occasion.NEW
-    is_rerun = facts.is_rerun and facts.occasion is Occasion.UNKNOWN
-    if phase is Phase.RESET or ((is_new or is_rerun) and existing == "reset"):
+    is_restart = facts.occasion in _RESTARTS
+    is_restart |= phase is Phase.CONTINUED and not is_new
+    is_trained = survey.is_unrecorded or (survey.is_stored and facts.is_trained)
+    is_unclear = is_trained and not (is_restart or facts.has_peers)
+    if survey.is_under_way:
+        if is_unclear and not is_new and (resets or not existing):
+            return Action.REFUSE
+        return Action.REJOIN
+    if phase is Phase.RESET or (is_new and resets):
         return Action.RESET
-    if survey.is_stored and facts.occasion in _RESTARTS:
+    if survey.is_stored and is_restart:
         return Action.RESUME
-    if phase is Phase.CONTINUED or (phase and facts.is_trained):
-        return Action.RESUME
-    if existing == "reset":
+    if resets and phase and is_trained:  # a group that has not finished
+        if facts.has_peers:
+            return Action.RESUME
+        return Action.RESET if facts.is_rerun else Action.REFUSE
+    if resets:
         return Action.RESET
+    if is_unclear and not existing:
+        return Action.REFUSE
     if not survey.is_stored:
         return Action.START
-    if existing or phase or facts.is_trained:
+    if existing or phase or is_trained:
         return Action.RESUME
-    resets = survey.resets_untrained or is_new
-    return Action.RESET if resets else Action.GIVE_WAY
+    return (
+        Action.RESET if survey.resets_untrained or is_new else Action.GIVE_WAY
+    )
 
 
 def _with_stored_tables(plan: StartPlan) -> StartPlan:
@@ -304,13 +341,12 @@ def _with_save(plan: StartPlan, saved: Saved) -> StartPlan:
     if is_taken:
         plan = replace(plan, position=_stored_position(plan))
         return _with_dense_layers(plan, saved)
-    lacks_save = plan.renews and steps is None and not own
-    if lacks_save and plan.is_requested:
+    if plan.renews and plan.is_requested and steps is None and not own:
         raise invalid(
             f"the last run of {facts.name!r} has left no save",
             'load your checkpoint, with existing="reset"',
         )
-    return replace(plan, lacks_save=lacks_save)
+    return plan
 
 
 def _with_loaded_weights(plan: StartPlan) -> StartPlan:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 
 from paramo.errors import Aborted, Cancelled
@@ -12,8 +11,8 @@ from paramo.torch.messages import say
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.checks import check_shareable
 from paramo.torch.model.store import Phase
-from paramo.torch.registry import is_default_model_name
 from paramo.torch.run import launch, notice
+from paramo.torch.run.attempts import Attempt, note_close
 from paramo.torch.run.batches import Batches
 from paramo.torch.run.facts import Kind, Occasion
 from paramo.torch.run.heartbeat import RunHeartbeat
@@ -25,7 +24,6 @@ from paramo.torch.team import ProcessTeam, Team
 
 _WRITING = Action.START, Action.RESET
 _ATTACH = "close() can finish such a run, so evaluate with paramo.torch.attach"
-_relaunched: dict[tuple[int, int, str], bool] = {}  # by process, cluster, model
 
 
 class RunRecorder:
@@ -41,14 +39,13 @@ class RunRecorder:
         self._store = model.store
         self._is_first = not model.is_in_use
         self._heartbeat = RunHeartbeat(model.store, state.label)
+        self._attempt: Attempt | None = None  # of the first optimizer
+        self._first_beat = 0
         self.script = Script(state)
         self.label = None
         if state.label:
             own = FIRST if self._is_first else state.name
             self.label = Label(state.label, model.store, own, self._heartbeat)
-        self._has_default_name = is_default_model_name(
-            state.cluster, model.name
-        )
         self._first_step = 0
         self._is_recorded = False
         self._is_announced = self._is_marked = self._has_stepped = False
@@ -63,8 +60,20 @@ class RunRecorder:
         return self._state.progress.steps - self._first_step
 
     def admit(self) -> None:
-        if self.label and self._is_first:
-            self.label.admit()
+        """Checks and prepares the start, before the worker joins its peers."""
+        if not self._is_first:
+            return
+        decision = self._state.decision
+        existing = decision.plan.facts.existing
+        attempt = self._attempt = Attempt(self._state, self._store)
+        self._first_beat = self._heartbeat.version()
+        if self.label:
+            self.label.admit(existing)
+            return
+        if attempt.has_failed:
+            decision.learn(is_rerun=True)
+        if self._state.policy.has_tables:
+            attempt.end_last_job(existing == "reset")
 
     def after_join(self) -> None:
         """Checks the label again. If the peers have just finished the run, this
@@ -73,36 +82,42 @@ class RunRecorder:
             if not self._state.policy.saves_together:
                 self.label.check_open()
 
-    def occasion(self, team: Team, resets: bool) -> Occasion:
-        """If the program asks for a reset, one restarted rank decides for all,
-        because their launchers count restarts separately."""
+    def occasion(self, team: Team) -> Occasion:
         if self.label:
             return Occasion.NEW if self.label.is_new() else Occasion.RESTART
-        if (own := launch.mark()) is None:
+        if not self._attempt:  # the model's first optimizer has found out
+            for run in self._state.model_runs():
+                return Occasion(run.state.decision.plan.facts.occasion)
             return Occasion.UNKNOWN
-        key = os.getpid(), Link(self._state.cluster).native.id, self._store.name
-        if self._is_first:  # a later run of this process is no restart
-            earlier = self._store.run().get("launch")
-            marks = team.launch_marks(own) if resets else [own]
-            _relaunched[key] = key not in _relaunched and any(
-                launch.restarts(earlier, x) for x in marks
-            )
-        return Occasion.RELAUNCH if _relaunched.get(key) else Occasion.UNKNOWN
+        resets = self._state.decision.plan.facts.existing == "reset"
+        return self._attempt.occasion(team, resets)
+
+    def has_peers(self) -> bool:
+        """Returns whether another optimizer trains the model, or another worker
+        of this worker's job or group has done so since this start began."""
+        if not self._attempt:
+            return True
+        if self.label or self._state.decision.plan.facts.kind is Kind.EXTERNAL:
+            return False
+        if not self._state.policy.saves_together:
+            return self._attempt.has_peers_in_job()
+        self._store.records.forget()
+        has_beaten = self._heartbeat.version() != self._first_beat
+        return has_beaten and not self._attempt.has_failed
+
+    def note_refusal(self) -> None:
+        if self._attempt:
+            self._attempt.note_refusal()
 
     def before_load(self, plan: StartPlan, team: Team) -> None:
-        """Refuses a reset of the default name while another process uses it."""
         # In a group, any one member leads the start.
         leads = self._state.policy.saves_together and not team.is_exclusive
         speaks = self._is_first and (leads or team.is_leader)
         self._state.decision.speaks = speaks
         if isinstance(team, ProcessTeam) and not team.is_leader:
             return  # its leader may still have the previous run open
-        if self._has_default_name and plan.facts.occasion is Occasion.UNKNOWN:
-            if plan.action is Action.RESET and self._is_first:
-                self._heartbeat.check_unused(
-                    "give each experiment its own name=, because a reset "
-                    "would discard the other one's weights"
-                )
+        if plan.action is Action.RESET:
+            self._check_unused()
 
     def after_load(self, plan: StartPlan) -> None:
         self._plan = plan
@@ -111,8 +126,8 @@ class RunRecorder:
 
     def record(self) -> None:
         """Names this run in the model's records, once. The leader calls it."""
-        if self._is_first and not self._is_recorded:
-            run = {"label": self._state.label, "launch": launch.mark()}
+        if self._attempt and not self._is_recorded:
+            run = {"label": self._state.label, "launch": self._attempt.mark}
             self._is_marked = bool(run["launch"])
             self._is_recorded = True
             run["script"] = self.script.effective
@@ -150,6 +165,8 @@ class RunRecorder:
             with self._store.records.reusing():
                 if self.label:
                     self._mark_step(self.label, not team().own_rank)
+                if self._attempt:
+                    self._attempt.note_step()
                 self._has_stepped = True
                 self._announce(team())
             if self._first_step and not self.label:
@@ -186,6 +203,7 @@ class RunRecorder:
             Aborted: the version of a labelled run's last step is missing.
         """
         ends = bool(self._state.model and self._state.model.may_finish)
+        note_close(self._store)
         if not ends:
             text = "this process took no step, so it does not finish the run"
             self.left_unfinished = Cancelled(text)
@@ -203,6 +221,17 @@ class RunRecorder:
     def leave(self, has_ended: bool) -> None:
         self._state.decision.close()
         self._heartbeat.stop(has_ended and not self._state.cluster.closed)
+
+    def _check_unused(self) -> None:
+        """Refuses to start a model anew that another process trains, as the
+        parallel trials of a sweep would. A hybrid's job admits no other run."""
+        is_hybrid = self._state.decision.plan.facts.kind is Kind.HYBRID
+        if self._is_first and not (self.label or is_hybrid):
+            self._store.records.forget()
+            self._heartbeat.check_unused(
+                "give each experiment its own name=. To train one model "
+                "together, pass workers="
+            )
 
     def _has_found_end(self, batches: Batches) -> bool:
         """Whether a script that has trained nothing may have skipped its loop,
@@ -260,6 +289,8 @@ class RunRecorder:
         has_job = Link(self._state.cluster).member is not None
         is_root = self._state.policy.saves_together or team.is_leader
         if self._plan and is_root:
+            if not (self._plan.keeps or has_job or team.size > 1):
+                self._check_unused()
             self.record()
         if not has_job:
             if self._state.policy.saves_together:  # its ranks change

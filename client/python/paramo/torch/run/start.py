@@ -15,7 +15,8 @@ from paramo.torch.model import checks, separation
 from paramo.torch.model.adapt import Adaptation, changes_only_options
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
-from paramo.torch.run import durability
+from paramo.torch.run import durability, launch
+from paramo.torch.run.attempts import has_live_peer
 from paramo.torch.run.decision import find_early_state
 from paramo.torch.run.facts import Facts, Kind, Occasion
 from paramo.torch.run.placement import StartPlacement
@@ -76,11 +77,14 @@ def begin(
         team.once(lambda: _reset(state, placement, plan))
         placement.reload()
     elif model:
-        _check_shared_tables(state, model)
+        _check_shared_tables(state, model, plan)
         _fit_stored_model(state, placement, model, plan)
         if is_first and plan.keeps and not plan.adapts:
             state.decision.learn(missing=_find_missing(model))
-            _report_dropped(state, placement, model)
+            # An untrained model lacks tables if its start was interrupted.
+            dropped = durability.find_dropped(model)
+            if dropped and placement.is_trained():
+                raise durability.lost_tables(model, dropped)
         model.take_shared_seeds()
     if plan.renews and team.has_lost_worker():
         raise _interrupted(state)
@@ -118,10 +122,12 @@ def _survey(
     occasion = Occasion.UNKNOWN
     label = None
     if recorder:
-        occasion = recorder.occasion(placement.team, facts.existing == "reset")
+        occasion = recorder.occasion(placement.team)
         label = recorder.label
     is_listed = bool(label and label.load())
     survey = placement.survey()
+    if not recorder and survey.is_under_way and launch.is_repeated():
+        occasion = Occasion.RELAUNCH
     own = [rows for rows in tables.own_rows() if rows in tables.names]
     loaded = [rows for rows in own if rows.is_preloaded]
     is_whole = bool(own) and all(
@@ -139,6 +145,15 @@ def _survey(
     )
     if decision.consider(is_trained=False).action is not plan.action:
         plan = decision.learn(is_trained=placement.is_trained())
+    if decision.consider(has_peers=True).action is not plan.action:
+        has_peers = (
+            recorder.has_peers() if recorder else has_live_peer(state.cluster)
+        )
+        plan = decision.learn(has_peers=has_peers)
+    if plan.action is Action.REFUSE:
+        if recorder:
+            recorder.note_refusal()
+        raise plan.refusal()
     if loaded and plan.keeps:
         plan = decision.learn(has_dense_layers=placement.has_dense_layers())
     if label and not (is_listed or plan.renews):  # its job is past step 0
@@ -222,9 +237,11 @@ def _protect_other_models(state: RunState, plan: StartPlan, team: Team) -> None:
             separation.start_own(model, tables.names[rows], user, says)
 
 
-def _check_shared_tables(state: RunState, model: BoundModel) -> None:
-    """Refuses to begin sharing a table with other settings than its own, before
-    the start has created anything."""
+def _check_shared_tables(
+    state: RunState, model: BoundModel, plan: StartPlan
+) -> None:
+    """Refuses to begin sharing a table unasked, or with other settings than its
+    own, before the start has created anything."""
     known = {entry.table for entry in model.entries.values()}
     tables = state.pipeline.tables
     rules = tables.rules()
@@ -238,6 +255,14 @@ def _check_shared_tables(state: RunState, model: BoundModel) -> None:
                     f"another {' and '.join(changes)}",
                     "give the module the table's settings or another name=, or "
                     'pass existing="reset" for a table of its own',
+                )
+        if rows.winner is None and plan.winner is None:
+            if user := model.sharing.user_of(rows.name):
+                raise FailedPrecondition(
+                    f"table {rows.name!r} belongs to model {user!r}",
+                    action=f"start a run of {state.name}",
+                    hint='pass existing="resume" to share its rows, or '
+                    'existing="reset" for a table of its own',
                 )
 
 
@@ -273,7 +298,10 @@ def _fit_stored_model(
         checks.check_fit(model.stored, model.parts, model.dense, held)
     except ParamoError as error:
         if plan.action is Action.REJOIN:
-            error.hint += f"; but {survey.unfinished}"
+            error.hint += (
+                "; but the job is unfinished, so pass a new run=, or "
+                f"{survey.how_to_end}"
+            )
         raise
     if plan.existing == "resume" and state.policy.resumes_all:
         present = {table["name"] for table in state.cluster.tables()}
@@ -291,20 +319,6 @@ def _find_missing(model: BoundModel) -> tuple[str, ...]:
         return ()
     known = model.stored.used()
     return tuple(name for name, _ in model.parts.dense() if name not in known)
-
-
-def _report_dropped(
-    state: RunState, placement: StartPlacement, model: BoundModel
-) -> None:
-    """An untrained model may lack tables, because its start was interrupted."""
-    if not any(entry.table for entry in model.entries.values()):
-        return
-    present = {table["name"] for table in state.cluster.tables()}
-    dropped = durability.find_dropped(model, present)
-    if dropped and placement.is_trained():
-        refuses = state.decision.plan.existing == "resume"
-        durability.report_dropped(model, dropped, refuses)
-        state.decision.learn(dropped=tuple(dropped))
 
 
 def _reset(state: RunState, placement: StartPlacement, plan: StartPlan) -> None:

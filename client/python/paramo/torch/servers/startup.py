@@ -8,10 +8,9 @@ from paramo.internal import Link
 from paramo.row_state import State
 from paramo.torch import private
 from paramo.torch.data.stored import RECORD
-from paramo.torch.messages import warn, warn_resumed
+from paramo.torch.messages import warn
 from paramo.torch.model.adapt import has_rule
-from paramo.torch.run.facts import Saved
-from paramo.torch.run.plan import Action, Source, StartPlan
+from paramo.torch.run.plan import Action, Source, StartPlan, trained_model
 from paramo.torch.run.start import warn_of_untrained
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_set import DenseSet
@@ -108,9 +107,6 @@ class Startup:
     def open(self) -> None:
         self._dense.open()
         self._resumed = self._dense.was_updated()
-        # A run with a model says so in its notice.
-        if self._resumed and self._tables.winner is None and not self._model:
-            warn_resumed(self._state.name)
 
     def load_weights(self) -> None:
         """Binds the tables, and gives the model the weights to start from."""
@@ -152,15 +148,13 @@ class Startup:
             return
         self.holds_own = False
         self._loaded.update(x for x in self._tables.groups() if x.was_loaded)
-        wins = self.is_untrained()  # another process may have begun since
+        if not self.is_untrained():  # another process has begun since
+            self.holds_own = True
+            raise trained_model(self._state.name, None)
         with ModelLoad(self._dense.remotes):
             for rows in self._tables.groups():
-                if (staged := rows.local.take()) is not None and wins:
+                if (staged := rows.local.take()) is not None:
                     checkpoint.replace_rows(rows, *staged)
-        if not wins:
-            self._state.decision.learn(is_trained=True, saved=Saved())
-            self._dense.refresh()
-            self._dense.load_values()
 
     def _compare_own(self) -> None:
         own = {

@@ -7,7 +7,7 @@ from typing import Any
 
 from torch import Tensor, nn
 
-from paramo.torch.messages import warn
+from paramo.torch.messages import invalid, warn
 from paramo.torch.table import selection
 from paramo.torch.table.target import ModelScale
 
@@ -44,6 +44,31 @@ def by_module(
     return chosen
 
 
+def check_rows_stay(module: Any, path: str, options: Mapping[str, Any]) -> None:
+    """Called for a new table. Pretrained rows look like initial ones, so the
+    program must say what the table starts from.
+
+    Raises:
+        InvalidArgument: an option would discard the module's rows.
+    """
+    weight = module.weight
+    if weight.is_meta or options.get("init") is not None:
+        return
+    if _admits(options) and weight.requires_grad:
+        option = "admit_after"
+    elif 0 < (options.get("max_rows") or 0) < len(weight):
+        option = "max_rows"
+    else:
+        return
+    raise invalid(
+        f"{option} would discard rows that {path or 'the model'} has now",
+        f'add "init": paramo.Normal({_measure_scale(weight):.3g}) to its '
+        f"table_options. To keep pretrained rows, leave out {option}"
+        + ", or load them after distribute"
+        * (option == "admit_after"),
+    )
+
+
 def choose_init(module: Any, path: str, options: dict[str, Any]) -> bool:
     """Gives rows that are dropped or not yet admitted the module's scale.
 
@@ -60,13 +85,6 @@ def choose_init(module: Any, path: str, options: dict[str, Any]) -> bool:
         drops = options.get("expire_after") or options.get("max_rows")
         if admits or drops or not 0.8 < scale < 1.25:  # the default is 1
             options["init"] = ModelScale(scale)
-        if admits:
-            warn(
-                f"with admit_after, the rows of {path or 'the model'} start "
-                f"from Normal({scale:.3g}) instead of the module's values. "
-                'Pass "init" in table_options to confirm this; load '
-                "pretrained rows after distribute"
-            )
     return admits
 
 
