@@ -13,7 +13,7 @@ from paramo.cluster import Cluster
 from paramo.default_cluster import lazy_cluster
 from paramo.rules import Initializer, Normal, Rule
 from paramo.table import Table
-from paramo.torch import foreign, private
+from paramo.torch import private
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.names import digest, table_name
 from paramo.torch.registry import registry
@@ -75,7 +75,6 @@ class _SingleTable(TableModule):
                 "pass [num_embeddings, embedding_dim]",
             )
         super().__init__(cluster or lazy_cluster())
-        self._hides_from_ddp = not _converts
         if padding_idx is not None and padding_idx < 0 and num_embeddings:
             padding_idx += num_embeddings
         self.num_embeddings = num_embeddings
@@ -228,8 +227,6 @@ class _SingleTable(TableModule):
 
     def _begin_call(self, ids: Tensor) -> Rows:
         """Returns its table, or raises if `ids` cannot be looked up now."""
-        if not isinstance(ids, Tensor):
-            foreign.check_loop()  # a pipeline traces the model with proxies
         check_keys(rows := self._rows, ids)
         if self._parameters.get("weight") is not rows.gradient.handle:
             raise _replaced()  # by functional_call, for example
@@ -282,11 +279,11 @@ class Embedding(_SingleTable, nn.Embedding):
     scaled, clamped, cloned and assigned.
 
     `state_dict` holds PyTorch's `weight` if all keys are below
-    `num_embeddings`, and otherwise `keys` and `values`. It omits a table above
-    1 GiB, with a warning. The module keeps those rows until its next lookup, to
-    detect changes. With `snapshots`, this state and the optimizer's instead
-    refer to a snapshot, which all workers must load together. `copy.deepcopy`
-    copies the stored rows into the process.
+    `num_embeddings`, and otherwise `keys` and `values`. The module keeps those
+    rows until its next lookup, to detect changes. Saving or copying the state
+    of a table above 1 GiB raises an error. With `snapshots`, this state and the
+    optimizer's instead refer to a snapshot, which all workers must load
+    together. `copy.deepcopy` copies the stored rows into the process.
 
     The optimizer that holds `parameters()` drives the step, and must have been
     passed to `distribute`. With `rule`, that can be any such optimizer, and its

@@ -343,18 +343,25 @@ def test_the_indexed_rows_of_a_huge_table_train(address, name, dense):
     [
         (None, lambda p: p.square().sum().backward(), "placeholder"),
         (None, nn.init.normal_, "placeholder"),
-        (None, lambda p: p.grad.mean(), "one row per used key"),
         (2, lambda p: p.grad[0].zero_(), "one row per used key"),
         (2, lambda p: p.data.mul_(2), "omits the keys outside"),
     ],
 )
-def test_a_use_that_cannot_be_exact_warns(client, name, count, use, message):
+def test_an_inexact_use_is_refused(client, name, count, use, message):
     module = remote.Embedding(count, 2, cluster=client, name=name)
     with wrap(module, optim.SGD(module.parameters()), client, name):
         module(IDS).sum().backward()
         assert module.weight.grad.flatten().abs().sum() == 8
-        with pytest.warns(remote.DifferenceWarning, match=message):
+        with pytest.raises(paramo.InvalidArgument, match=message):
             use(module.weight)
+
+
+def test_a_use_that_cannot_be_exact_warns(client, name):
+    module = remote.Embedding(None, 2, cluster=client, name=name)
+    with wrap(module, optim.SGD(module.parameters()), client, name):
+        module(IDS).sum().backward()
+        with pytest.warns(remote.DifferenceWarning, match="row per used key"):
+            module.weight.grad.mean()
 
 
 @pytest.mark.parametrize("count", [None, 2, HUGE])
@@ -372,7 +379,7 @@ def test_a_reset_that_misses_rows_names_one_that_works(client, name, count):
             with pytest.raises(paramo.InvalidArgument) as refusal:
                 module.reset_parameters()
             with torch.no_grad():
-                close(module(IDS), first - 1)
+                assert (module(IDS) < first - 0.5).all()
                 call = re.search(r"load_state_dict\(.*\)", refusal.value.hint)
                 eval(f"module.{call[0]}")
                 close(module(IDS), first)

@@ -10,7 +10,7 @@ import torch
 from torch import Tensor, nn
 
 from paramo.torch import private
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import invalid
 from paramo.torch.table import accumulate
 from paramo.torch.table.group_gradient import PlannedKeys, Share
 from paramo.torch.tensor import second_order
@@ -23,14 +23,6 @@ class TableSource(Source):
 
     name: str
     count: int | None
-
-
-def warn_of_placeholder() -> None:
-    warn(
-        "the weight of an embedding without num_embeddings, and any weight in "
-        "a collective, is a placeholder that does not reach the rows; use "
-        "init=, state_dict, load_state_dict, or the embedding's output"
-    )
 
 
 def _row_ids(index: Any) -> Tensor | None:
