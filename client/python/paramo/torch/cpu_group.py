@@ -109,6 +109,10 @@ class CpuGroup:
         combine = torch.add if is_sum else torch.maximum
         return list(self._all_reduce(tensor, combine).tolist())
 
+    def sum(self, tensor: Tensor) -> Tensor:
+        """Returns the sum of contiguous CPU tensors of one shape and type."""
+        return self._all_reduce(tensor, torch.add)
+
     def gather(self, value: T) -> list[T]:
         """Returns the values of all members. Tensors must be on the CPU."""
         data = _encode(value)

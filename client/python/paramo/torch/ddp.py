@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 import torch
 from torch import Tensor, distributed, nn
 from torch.nn.parallel import DistributedDataParallel
 
-from paramo.torch import callers, private
+from paramo.torch import private
 from paramo.torch.messages import invalid
+from paramo.torch.table.rows import by_handle
 
 _REMOVE = (
     "remove it: distribute(..., sync=paramo.BSP(), workers=N) averages the "
@@ -28,7 +28,8 @@ def guard(
     """Refuses a wrapper in `model` now, and one around it when it is called.
 
     Args:
-        tables: the weights that become tables. A later wrapper ignores them.
+        tables: the weights that become tables. A later wrapper ignores them,
+            and those that already are tables.
         refuses_dense: tells at that call whether a wrapper of only other
             parameters is an error. By default it is.
         hint: for a wrapper that holds a table.
@@ -38,6 +39,7 @@ def guard(
     """
     if not (distributed.is_available() and distributed.is_initialized()):
         return
+    tables = {*tables, *(p for p in model.parameters() if id(p) in by_handle)}
     _check(model.modules(), tables, refuses_dense is None, hint)
     ignore(model, tables)
 
@@ -48,53 +50,16 @@ def guard(
 
 
 def ignore(module: nn.Module, tables: Collection[Tensor]) -> None:
-    """Makes a later wrapper of `module` leave out these weights."""
-    if names := [name for name, p in module.named_parameters() if p in tables]:
+    """Makes a later wrapper of `module` leave out these weights, and those
+    that already are tables."""
+    listed = module.named_parameters(remove_duplicate=False)
+    if names := [k for k, p in listed if p in tables or id(p) in by_handle]:
         # DDP puts a dot before the names of the model's own parameters.
         vars(module)[private.DDP_IGNORED] = [
             *getattr(module, private.DDP_IGNORED, ()),
             *names,
             *(f".{name}" for name in names),
         ]
-
-
-@contextlib.contextmanager
-def with_stand_in(model: nn.Module) -> Iterator[None]:
-    """Lets a wrapper take a model in which only tables train.
-
-    DDP refuses a model without a parameter to reduce, so its constructor sees
-    one more. That parameter never gets a gradient, and nothing is reduced.
-    """
-    vars(model)["named_modules"] = _StandIn(model)
-    try:
-        yield
-    finally:
-        vars(model).pop("named_modules", None)
-
-
-class _StandIn:
-    """Replaces `named_modules` on one module."""
-
-    def __init__(self, model: nn.Module) -> None:
-        self._model = model
-        self._holder = nn.Module()
-
-    def __call__(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
-        model = self._model
-        holder = self._holder
-        yield from type(model).named_modules(model, *args, **kwargs)
-        ddp = DistributedDataParallel.__module__
-        if callers.arguments_of(ddp, "__init__").get("module") is not model:
-            return
-        modules = type(model).named_modules(model)
-        held = [x for _, y in modules for x in private.saved_tensors(y)]
-        own = [tensors[key] for tensors, key in held]
-        trained = [p for p in own if p is not None and p.requires_grad]
-        if trained and not any(type(p) is nn.Parameter for p in trained):
-            device = trained[0].device
-            if not any(p.device == device for p in holder.parameters()):
-                holder.unused = nn.Parameter(torch.zeros(1, device=device))
-            yield "paramo_stand_in", holder
 
 
 def _active_wrapper_of(model: nn.Module) -> Any:

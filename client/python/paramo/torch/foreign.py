@@ -69,26 +69,9 @@ def check_batch_norm(model: nn.Module, dense: str, is_alone: bool) -> None:
 
 
 def check_not_sharding() -> None:
-    """Called when the parameters of a converted table are listed."""
-    if _DMP in sys.modules and callers.lister().startswith(_TORCHREC):
+    """Called when the modules of a model with a table are listed."""
+    if callers.torchrec_shards():
         raise _sharded_by_torchrec()
-
-
-def check_loop() -> None:
-    """Raises InvalidArgument if a TorchRec pipeline is the caller.
-
-    `TrainPipelineBase` only copies batches, so a program may use it.
-    """
-    package = _TORCHREC + "train_pipeline"
-    if package in sys.modules and any(
-        is_instance(x, package, "TrainPipelineSparseDist")
-        for x in callers.objects_within(package)
-    ):
-        raise invalid(
-            "a TorchRec train pipeline is driving the training",
-            "remove it, and loop over optimizer.batches(optimizer.prefetch("
-            "loader)), which pulls each batch's rows ahead",
-        )
 
 
 def _sharded(message: str) -> Exception:

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from typing import Any
 
 from paramo.errors import InvalidArgument
-from paramo.torch import callers
 
 RESET_MOMENTS = (
     "to reset them, call load_state_dict({**optimizer.state_dict()"
@@ -58,19 +57,7 @@ def say(notice: str) -> None:
 
 
 def warn(message: str, category: type[Warning] = DifferenceWarning) -> None:
-    """Shows the program's line. For filters, the module is still Paramo's."""
-    if (frames := callers.warning_frames()) is None:
-        warnings.warn(message, category, stacklevel=2)
-        return
-    caller, program = frames
-    warnings.warn_explicit(
-        message,
-        category,
-        program.f_code.co_filename,
-        program.f_lineno or 0,
-        module=caller.f_globals["__name__"],
-        registry=caller.f_globals.setdefault("__warningregistry__", {}),
-    )
+    warnings.warn(message, category, stacklevel=2)
 
 
 def warn_while_failing(message: str) -> None:

@@ -292,12 +292,6 @@ def saved_tensors(module: nn.Module) -> list[tuple[Any, str]]:
     ]
 
 
-def member_dicts(module: nn.Module) -> list[Any]:
-    """Returns the dicts of a module's own parameters, buffers and children.
-    Those of a scripted module have fixed keys, and lack some methods."""
-    return [module._parameters, module._buffers, module._modules]
-
-
 def local_shard(tensor: Tensor) -> Tensor:
     """Returns a `DTensor`'s own values without running an operator, and any
     other tensor itself."""

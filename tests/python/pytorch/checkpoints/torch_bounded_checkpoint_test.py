@@ -12,7 +12,7 @@ import paramo
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
-from paramo.torch import DifferenceWarning, Embedding, distribute  # noqa: E402
+from paramo.torch import Embedding, distribute  # noqa: E402
 
 SIZE, LIMIT = 6000, 2000
 IDS = torch.arange(1, 501)
@@ -152,8 +152,8 @@ def test_loaded_rows_are_dropped_in_the_saved_order(
         assert set(IDS.tolist()) <= stored_keys(rows)
 
 
-def test_a_module_above_max_rows_gives_a_warning(servers, cluster, name):
-    with pytest.warns(DifferenceWarning, match="only some of its module's"):
+def test_a_module_above_max_rows_needs_init(servers, cluster, name):
+    with pytest.raises(paramo.InvalidArgument, match="(?s)max_rows.*init"):
         Run(servers, cluster, name, {"max_rows": LIMIT}).optimizer.close()
 
 

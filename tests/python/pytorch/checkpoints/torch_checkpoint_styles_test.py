@@ -266,12 +266,11 @@ def test_a_copy_of_the_rows_is_not_silently_used_as_the_table(
         states.get_optimizer_state_dict(run.model, run.optimizer)
         with pytest.warns(match="an older copy of"):
             next(steps)
-        with pytest.warns(match="an older copy of"):
+        with pytest.raises(dcp.CheckpointException, match="an older copy of"):
             dcp.save({"model": cached}, checkpoint_id=tmp_path / "old")
         dcp.load(cached, checkpoint_id=tmp_path / "dcp")
-        with pytest.warns(match="loaded into a copy of"):
+        with pytest.raises(paramo.InvalidArgument, match="into a copy of"):
             next(steps)
-        assert len(list(steps)) == 3
 
 
 def test_table_options_cannot_give_a_built_table_a_store(start, tmp_path):

@@ -138,10 +138,27 @@ def test_reading_the_state_takes_no_step(address, name, tmp_path):
         assert ours.cluster.stats["pushes"] == pushes
 
 
-def test_a_table_over_the_limit_needs_snapshots(
-    address, name, tmp_path, monkeypatch
-):
-    run = Run(address, name, "hashed", optim.SGD, tmp_path)
-    monkeypatch.setattr("paramo.torch.table.checkpoint._INLINE_BYTES_MAX", 9)
-    with run.cluster, pytest.raises(paramo.InvalidArgument, match="snapshots"):
-        run.train(1)
+def test_a_scheduled_rate_of_another_run_needs_the_scheduler(address, name):
+    def start(label):
+        model = nn.Sequential(nn.Embedding(5, 2), nn.Linear(2, 1))
+        plain = optim.SGD(model.parameters(), 0.1)
+        scheduler = optim.lr_scheduler.ExponentialLR(plain, 0.5)
+        options = {"run": label, "existing": "reset", "dense": "external"}
+        made = remote.distribute(model, plain, cluster, name=name, **options)
+        return model, made, scheduler
+
+    pytest.importorskip("torch", minversion="2.5")
+    with paramo.connect(address) as cluster:
+        model, optimizer, scheduler = start("a")
+        with optimizer:
+            model(IDS).sum().backward()
+            optimizer.step()
+            scheduler.step()
+            saved = model.state_dict(), optimizer.state_dict()
+        model, optimizer, _ = start("b")
+        with pytest.raises(paramo.InvalidArgument, match="scheduler="):
+            with optimizer:
+                model.load_state_dict(saved[0])
+                optimizer.load_state_dict(saved[1])
+                model(IDS).sum().backward()
+                optimizer.step()

@@ -213,8 +213,8 @@ def test_no_step_follows_an_interrupted_load_until_it_is_repeated(
         load(model, optimizer)
     for words in ["publish", f"--store={tmp_path}"], ["copy", f"{name}-copy"]:
         assert INCOMPLETE in cli_error(local, "model", words[0], name, words[1])
-    with pytest.warns(remote.DifferenceWarning, match=INCOMPLETE):
-        remote.attach(build(0), name, cluster=connect()).close()
+    with pytest.raises(paramo.FailedPrecondition, match=INCOMPLETE):
+        remote.attach(build(0), name, cluster=connect())
     with pytest.warns(remote.DifferenceWarning, match=INCOMPLETE):
         optimizer = start(model := build(0), cluster := connect(), name)
     with optimizer:

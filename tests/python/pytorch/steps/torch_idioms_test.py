@@ -72,6 +72,10 @@ def warns(text):
     return pytest.warns(remote.DifferenceWarning, match=text)
 
 
+def refused(text):
+    return pytest.raises(paramo.InvalidArgument, match=text)
+
+
 def clip_an_earlier_list(loop):
     loop.start()
     loop.train(loop.clip)
@@ -206,10 +210,10 @@ def test_loading_an_empty_state_resets_the_moments(loop):
     check_against_pytorch(loop, idiom)
 
 
-def test_modifying_the_state_dict_warns(loop):
+def test_modifying_the_state_dict_is_refused(loop):
     loop.start()
     loop.model.state_dict()["0.weight"].data.mul_(0.5)
-    with warns("holds a copy"):
+    with refused("holds a copy"):
         loop.train()
 
 
@@ -221,30 +225,33 @@ def test_adding_weight_decay_later_warns(loop):
         loop.train()
 
 
-def test_loading_moments_into_the_plain_optimizer_warns(loop):
+def test_loading_moments_into_the_plain_optimizer_is_refused(loop):
     saved = copy.deepcopy(loop.inner.state_dict())
     loop.start()
     loop.train()
     loop.inner.load_state_dict(saved)
-    with warns("keeps its moments"):
+    with refused("keeps its moments"):
         loop.train()
 
 
 @only_distribute
-def test_using_the_state_attribute_warns(loop):
+def test_changing_the_state_attribute_is_refused(loop):
     loop.start()
+    state, weight = loop.optimizer.state, loop.parameters[0]
+    for change in (state.clear, state[weight].clear, lambda: state.pop(weight),
+                   lambda: setattr(loop.optimizer, "state", {})):
+        with refused("state is empty"):
+            change()
     with warns("state is empty"):
-        loop.optimizer.state.clear()
-    with warns("state is empty"):
-        loop.optimizer.state = {}
+        assert not state.values()
 
 
-def test_stepping_the_wrapped_optimizer_warns(address, name):
+def test_stepping_the_wrapped_optimizer_is_refused(address, name):
     model = nn.Linear(2, 1)
     inner = optim.SGD(model.parameters())
     with paramo.connect(address) as cluster:
         with remote.distribute(model, inner, cluster, name=name):
-            with warns("was wrapped"):
+            with refused("was wrapped"):
                 inner.step()
 
 
@@ -278,14 +285,14 @@ def test_uses_that_need_a_local_weight_are_rejected(loop, use, message):
     lambda p: p.grad.data.clamp_(-0.01, 0.01),
     lambda p: setattr(p, "grad", p.grad.clamp(-0.01, 0.01)),
 ], ids=["data", "assignment"])
-def test_clamping_on_each_worker_warns(address, name, index, clamp):
+def test_clamping_on_each_worker_is_refused(address, name, index, clamp):
     def work(loop):
         with paramo.connect(address) as cluster, loop.wrap(
                 loop.inner, cluster=cluster, name=name, sync=paramo.BSP(),
                 workers=2) as loop.optimizer:
             loop.train(lambda: clamp(loop.parameters[index]))
 
-    with warns("average_gradients"), ThreadPoolExecutor() as pool:
+    with refused("average_gradients"), ThreadPoolExecutor() as pool:
         list(pool.map(work, [Loop("distribute"), Loop("distribute")]))
 
 
@@ -325,8 +332,8 @@ def test_the_main_path_inspects_only_in_a_load_and_hooks_nothing(
     # calls, and an earlier test may have imported them.
     for module in ("torch.distributed.checkpoint",
                    "torch.distributed.checkpoint.state_dict",
-                   "torchrec.distributed.model_parallel",
-                   "torchrec.distributed.train_pipeline"):
+                   "torch.distributed.fsdp",
+                   "torchrec.distributed.model_parallel"):
         monkeypatch.delitem(sys.modules, module, False)
 
     def record_inspection():

@@ -19,11 +19,11 @@ def train(embedding, share):
                   torch.optim.NAdam(model[1].parameters(), lr=0.1)]
     with contextlib.ExitStack() as stack:
         if embedding is not nn.Embedding:
-            wrapped = nn.parallel.DistributedDataParallel(model)
             with pytest.raises(paramo.InvalidArgument, match='"external"'):
                 model[0](torch.tensor([0])).sum().backward()
             optimizers[0] = stack.enter_context(paramo.torch.distribute(
                 model, optimizers[0], dense="external", name="ddp"))
+            wrapped = nn.parallel.DistributedDataParallel(model)
         for ids in torch.randint(9, (4, 2, 3)):
             wrapped.zero_grad()
             wrapped(ids[share]).square().mean().backward()
@@ -43,8 +43,13 @@ if __name__ == "__main__":
     with paramo.torch.distribute(table, torch.optim.SGD(table.parameters()),
                                  name="reduced"):
         table(torch.tensor([distributed.get_rank()])).sum().backward()
-        with pytest.warns(paramo.torch.DifferenceWarning, match="per used key"):
+        with pytest.raises(paramo.InvalidArgument, match="collective"):
             distributed.all_reduce(table.weight.grad)
+    for size in (9, None):
+        early = nn.Sequential(paramo.torch.Embedding(size, 2), nn.Linear(2, 1))
+        with pytest.raises(paramo.InvalidArgument, match="DataParallel"):
+            paramo.torch.distribute(nn.parallel.DistributedDataParallel(early),
+                                    torch.optim.SGD(early.parameters()))
     model = nn.Linear(2, 1)
     with paramo.torch.distribute(model, torch.optim.SGD(model.parameters()),
                                  existing="reset"), \

@@ -1,10 +1,8 @@
 """What the package changes in PyTorch, and what it does if PyTorch changes."""
 
-import linecache
 import subprocess
 import sys
 import types
-import warnings
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
@@ -114,16 +112,6 @@ def test_a_start_warns_of_a_newer_release_and_a_missing_name(monkeypatch):
         check()
     newer, missing = (str(x.message) for x in seen)
     assert "3.0.0a0+git1 is newer" in newer and "_gone is missing" in missing
-
-
-def test_a_warning_shows_the_programs_line_once(monkeypatch):
-    monkeypatch.setattr(private, "IS_TESTED", False)
-    with warnings.catch_warnings(record=True) as seen:
-        warnings.filterwarnings("default", module="paramo")
-        for _ in range(2):
-            assumptions.check_release.__wrapped__()
-    [line] = (linecache.getline(x.filename, x.lineno) for x in seen)
-    assert line.strip() == "assumptions.check_release.__wrapped__()"
 
 
 def test_state_functions_that_have_moved_are_refused():

@@ -185,7 +185,7 @@ def test_the_padding_row_outlives_its_expiry(cluster, name):
         assert model(IDS)[0, 1].eq(7).all()
 
 
-def test_existing_weights_are_resumed_or_reset(cluster, name, capsys):
+def test_existing_weights_are_resumed_or_reset(cluster, name):
     def run(lr, **options):
         model = nn.Sequential(nn.Embedding(1, 1), nn.Linear(1, 1, bias=False))
         for parameter in model.parameters():
@@ -197,9 +197,9 @@ def test_existing_weights_are_resumed_or_reset(cluster, name, capsys):
         return [value.item() for value in model.state_dict().values()]
 
     assert run(1) == [-1, -1]
-    assert run(2) == [-3, -3]
-    assert 'To start anew, pass existing="reset"' in capsys.readouterr().err
-    assert run(1, existing="resume") == [-4, -4]
+    with pytest.raises(paramo.FailedPrecondition, match='existing="reset"'):
+        run(2)
+    assert run(2, existing="resume") == [-3, -3]
     assert run(1, existing="reset") == [-1, -1]
 
 
@@ -234,15 +234,6 @@ def test_moments_move_both_ways(cluster, name, kind):
     close(models[2].state_dict(), first.state_dict())
 
 
-def test_state_dict_warns_of_a_table_over_the_limit(cluster, name, monkeypatch):
-    model = remote.Embedding(None, 2, cluster=cluster, name=name)
-    with wrap(model, optim.SGD(model.parameters()), cluster, name) as optimizer:
-        step(model, optimizer)
-    monkeypatch.setattr("paramo.torch.table.checkpoint._INLINE_BYTES_MAX", 23)
-    with warns("pass snapshots=URL"):
-        assert not model.state_dict()
-
-
 @pytest.mark.parametrize("affine", [True, False])
 def test_workers_are_warned_and_can_broadcast(address, name, affine):
     def work(rank):
@@ -251,18 +242,15 @@ def test_workers_are_warned_and_can_broadcast(address, name, affine):
                 optim.SGD(model.parameters()), cluster, name=name,
                 sync=paramo.BSP(), workers=2) as optimizer:
             model(torch.tensor([[1.0], [2.0 + rank]])).sum().backward()
-            nn.utils.clip_grad_norm_(model.parameters(), 0.1)
             optimizer.step()
             optimizer.broadcast(model)
         return model.state_dict()
 
-    with warns("average_gradients|broadcast") as seen, \
-            ThreadPoolExecutor() as pool:
+    with warns("broadcast"), ThreadPoolExecutor() as pool:
         close(*pool.map(work, range(2)))
-    assert len({str(warning.message) for warning in seen}) == 2
 
 
-def test_a_worker_rejoins_while_its_peer_trains(address, name):
+def test_a_worker_rejoins_while_its_peer_trains(address, name, monkeypatch):
     done = threading.Event()
 
     def work(steps):
@@ -278,7 +266,10 @@ def test_a_worker_rejoins_while_its_peer_trains(address, name):
     with ThreadPoolExecutor() as pool:
         peer = pool.submit(work, iter(done.is_set, True))
         try:
-            assert work(range(2)) > work(range(2))
+            first = work(range(2))
+            # It returns as a new process, and does not begin a further run.
+            monkeypatch.setattr("paramo.torch.run.attempts._has_closed", {})
+            assert first > work(range(2))
         finally:
             done.set()
         peer.result()
@@ -301,7 +292,7 @@ def test_one_cycle_schedule_needs_constant_momentum(cluster, name):
 
 def test_whole_table_operations_are_reported(cluster, name):
     model = remote.Embedding(None, 2, cluster=cluster, name=name)
-    with warns("init="):
+    with pytest.raises(paramo.InvalidArgument, match="init="):
         nn.init.zeros_(model.weight)
     with warns("only in the rows"):
         step(model, wrap(model, optim.Adam(model.parameters()), cluster, name))

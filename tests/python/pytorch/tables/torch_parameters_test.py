@@ -69,27 +69,20 @@ def test_checkpoints_of_plain_optimizers_keep_their_sizes(cluster, name):
     saved = inner.state_dict()
     with remote.DistributedOptimizer(inner, cluster, name=name) as optimizer:
         inner.load_state_dict(saved)
-        with pytest.warns(remote.DifferenceWarning, match="on the servers"):
-            assert inner.state_dict() == saved
+        with pytest.raises(paramo.InvalidArgument, match="was wrapped"):
+            inner.state_dict()
         scaler = torch.amp.GradScaler("cpu")
         scaler.scale(bag(IDS).sum()).backward()
         scaler.step(optimizer)
     assert first_row(bag) == [[-1, -1]]
 
 
-def test_whole_parameter_lists_can_be_flattened_and_saved(cluster, name):
-    bag, model = bag_in_a_model(cluster, name)
-    stream = io.BytesIO()
-    with remote.DistributedOptimizer(optim.SGD(model.parameters()), cluster,
-                                     name=name) as optimizer:
-        backward(bag)
-        optimizer.step()
-        parameters, weight = listed(model), model[1].weight.clone()
-        with pytest.warns(remote.DifferenceWarning):
-            nn.utils.vector_to_parameters(
-                2 * nn.utils.parameters_to_vector(parameters), parameters)
-            torch.save([(p, p.grad) for p in parameters], stream)
-    close(torch.load(io.BytesIO(stream.getvalue()))[1][0], 2 * weight)
+def test_a_list_with_hashed_keys_is_not_flattened_or_saved(cluster, name):
+    _, model = bag_in_a_model(cluster, name)
+    with pytest.raises(paramo.InvalidArgument, match="placeholder"):
+        nn.utils.parameters_to_vector(model.parameters())
+    with pytest.raises(paramo.InvalidArgument, match="placeholder"):
+        torch.save(listed(model), io.BytesIO())
 
 
 def test_a_sent_gradient_stays_readable_and_counts_once(cluster, name):

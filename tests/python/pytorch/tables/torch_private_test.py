@@ -421,16 +421,6 @@ def test_versions_are_read_together():
     assert private.versions([written, inferred]) == [1, 0]
 
 
-def test_a_module_keeps_its_members_in_dicts():
-    module = nn.BatchNorm1d(1)
-    module.child = nn.Identity()
-    parameters, buffers, children = private.member_dicts(module)
-    assert parameters == dict(module.named_parameters())
-    assert buffers == dict(module.named_buffers())
-    children["child"] = other = nn.ReLU()
-    assert module.child is other
-
-
 def test_a_sharded_tensor_shows_its_local_values():
     package = pytest.importorskip("torch.distributed.tensor")
     if not hasattr(package, "DTensor"):

@@ -54,10 +54,8 @@ def insert(prepared: Any, wrap: Callable[..., T], options: dict[str, Any]) -> T:
 def note_overflow() -> None:
     """Tells a running `step` of that wrapper that the step is skipped, so that
     its scheduler waits. The wrapper takes any call of `step` for an update."""
-    if "accelerate" in sys.modules:
-        for caller in callers.objects_within("accelerate.optimizer"):
-            if is_prepared(caller):
-                caller._accelerate_step_called = False
+    if (prepared := callers.prepared_in_step()) is not None:
+        prepared._accelerate_step_called = False
 
 
 def ending_loader() -> Any:

@@ -16,6 +16,7 @@ import torch
 from torch import Tensor, nn
 
 from paramo.torch import private
+from paramo.torch.messages import needs_distribute
 from paramo.torch.table.rows import Rows, by_handle
 from paramo.torch.tensor.patching import once
 
@@ -43,13 +44,14 @@ def _reach_collectives(tables_in: _Lister, wrapper: Any, output: Any) -> None:
     for node in nodes:
         node.register_prehook(hook)
     listed = getattr(wrapper, private.DDP_REDUCED)
-    trained = {p for p in listed if p.requires_grad and id(p) not in by_handle}
-    reduced = [p for p in wrapper.parameters() if p in trained]  # no stand-in
+    reduced = [x for x in listed if x.requires_grad]
+    if any(id(x) in by_handle for x in reduced):
+        raise needs_distribute("DistributedDataParallel holds a table")
     searches = wrapper.require_backward_grad_sync and not wrapper.static_graph
     # DDP leads a pass from any leaf of a pytree to all the other leaves.
     joined = {x.grad_fn for x in leaves if isinstance(x, Tensor)}
     is_whole = len(nodes) == 1 or nodes <= joined
-    found = _edges_to(nodes, trained)
+    found = _edges_to(nodes, set(reduced))
     if reduced and searches and not (is_whole and any(found)):
         _reductions[wrapper] = _Reduction(wrapper, list(found), reduced[0])
 

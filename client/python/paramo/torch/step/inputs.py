@@ -17,6 +17,12 @@ from paramo.torch.table.rows import Rows
 
 def check_keys(rows: Rows, ids: Tensor) -> None:
     """Raises InvalidArgument unless `ids` can be looked up now."""
+    if not isinstance(ids, Tensor):
+        raise invalid(
+            f"the keys for {rows.name} are a {type(ids).__name__}",
+            "pass a tensor. A table cannot be traced, so replace a TorchRec "
+            "train pipeline by optimizer.batches(optimizer.prefetch(loader))",
+        )
     if ids.dtype.is_floating_point or ids.dtype is torch.bool:
         raise invalid(
             f"the keys for {rows.name} have type {ids.dtype}",

@@ -8,15 +8,14 @@ from collections.abc import Iterator
 from typing import Any
 
 import torch
-from torch import distributed, nn
+from torch import nn
 
 from paramo.cluster import Cluster
 from paramo.torch import assumptions, callers, foreign, private
-from paramo.torch.messages import warn
 from paramo.torch.registry import registry
 from paramo.torch.step import ddp_outputs
 from paramo.torch.step.reads import reads
-from paramo.torch.table import checkpoint, planners
+from paramo.torch.table import checkpoint, planners, unsaved
 from paramo.torch.table.model_load import ModelLoad
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.templates import ORDER_HINT
@@ -30,8 +29,6 @@ class TableModule(nn.Module):
     """A module whose weight is a table."""
 
     _rows: Rows
-    # False for a converted module, which `ddp.guard` keeps from DDP instead.
-    _hides_from_ddp = True
     # Takes the lookups of an attached module; see serving/tables.py.
     _served: Any = None
 
@@ -51,35 +48,17 @@ class TableModule(nn.Module):
         recurse: bool = True,
         remove_duplicate: bool = True,
     ) -> Iterator[tuple[str, nn.Parameter]]:
-        # DDP collects what it reduces with recurse=False, and must not wait
-        # for gradients of the tables.
-        if recurse or not self._hides_from_caller():
-            yield from super().named_parameters(
-                prefix, recurse, remove_duplicate
-            )
+        # `fully_shard` collects what it shards with recurse=False.
+        is_hidden = not recurse and callers.fsdp_shards()
+        for name, parameter in super().named_parameters(
+            prefix, recurse, remove_duplicate
+        ):
+            if not (is_hidden and isinstance(parameter, TableWeight)):
+                yield name, parameter
 
     def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
-        if not self._hides_from_ddp:
-            foreign.check_not_sharding()
-        if not (
-            self._hides_from_ddp
-            and distributed.is_available()
-            and distributed.is_initialized()  # even with one rank
-            and callers.lister() == callers.BROADCASTER
-        ):
-            yield from super().named_modules(*args, **kwargs)
-
-    def _hides_from_caller(self) -> bool:
-        """A late `fully_shard` would fail obscurely on a converted table. If it
-        is hidden, the next step reports the right order of calls."""
-        if self._hides_from_ddp:
-            return (lister := callers.lister()).startswith(
-                callers.REDUCERS
-            ) and not lister.startswith(callers.CHECKPOINT)
-        team = registry(self.cluster).team
-        return bool(team and team.is_exclusive) and callers.lister().startswith(
-            "torch.distributed.fsdp."
-        )
+        foreign.check_not_sharding()
+        yield from super().named_modules(*args, **kwargs)
 
     def _apply(self, fn: Any, recurse: bool = True) -> Any:
         """Lets `to` and `to_empty` change only a weight's dtype and device."""
@@ -123,15 +102,16 @@ class TableModule(nn.Module):
             nn.Module._save_to_state_dict(self, destination, prefix, keep_vars)
 
     def _save_tables(self, destination: Any, prefix: str) -> None:
+        rows = self._rows
         if self.cluster.closed:
-            warn(
-                "state_dict omits the embedding rows; call it before the "
-                "connection is closed"
-            )
+            destination[prefix + "weight"] = unsaved.Unsaved(
+                f"the state lacks the rows of {rows.name}, whose connection "
+                "is closed",
+                "call state_dict before the connection is closed",
+            ).like(rows.gradient.handle)
             return
         self._settle()
         planners.wrap()
-        rows = self._rows
         rows.checks.check_saved()
         metadata: dict[str, Any] = {}
         entries = checkpoint.save_rows(rows, metadata)
@@ -140,16 +120,11 @@ class TableModule(nn.Module):
             own["weight"] = metadata
         is_plain = "weight" in entries  # as in torch.nn
         if not is_plain and callers.in_distributed_checkpoint():
-            packed = checkpoint.in_one_entry(rows, entries)
-            destination[prefix + "weight"] = packed
+            destination[prefix + "weight"] = checkpoint.in_one_entry(entries)
             rows.checks.saved_rows.note_copy(entries.values())
             return
-        if not entries:
-            warn(
-                f"state_dict omits {rows.name}, which exceeds 1 GiB; pass "
-                "snapshots=URL to the module to save a snapshot reference"
-            )
-        rows.checks.watch(entries.get("weight", entries.get("values")))
+        copied = entries.get("weight", entries.get("values"))
+        rows.checks.watch(None if isinstance(copied, Virtual) else copied)
         for key, value in entries.items():
             is_fixed = key in ("weight", "seed")
             destination[prefix + key] = (

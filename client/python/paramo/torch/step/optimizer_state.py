@@ -18,49 +18,55 @@ from paramo.torch.table import moments as table_moments
 from paramo.torch.table.rows import by_handle
 from paramo.torch.team import team_of
 
+_IS_EMPTY = "optimizer.state is empty, because the servers have the moments"
+_USE_STATE_DICT = f"read them with state_dict(); {RESET_MOMENTS}"
 
-class AbsentState(defaultdict[Any, Any]):
-    """`optimizer.state`: it is empty, and reports each use.
+
+class _Absent(defaultdict[Any, Any]):
+    """An empty dict that refuses changes, which would not reach the moments."""
+
+    def __init__(self, optimizer: torch.optim.Optimizer) -> None:
+        super().__init__()
+        self._optimizer = optimizer
+
+    def _has_moments(self) -> bool:
+        return any(
+            translate.rule_of(self._optimizer, group).name != "sgd"
+            for group in self._optimizer.param_groups
+        )
+
+    def _refuse(self, *_: Any, **__: Any) -> Any:
+        if self._has_moments():
+            raise invalid(_IS_EMPTY, _USE_STATE_DICT)
+
+    __setitem__ = __delitem__ = clear = pop = setdefault = update = _refuse
+
+    def __reduce__(self) -> Any:
+        return defaultdict, (dict,)
+
+
+class AbsentState(_Absent):
+    """`optimizer.state`. Listing it only warns, because Lightning does that.
 
     It is true, because `torch.distributed.checkpoint` would otherwise take a
     step to create the moments.
     """
 
-    def __init__(self, optimizer: torch.optim.Optimizer) -> None:
-        super().__init__(dict)
-        self._optimizer = optimizer
-
-    def _report(self) -> None:
-        if not callers.state_setter().get("optim_state_dict") and any(
-            translate.rule_of(self._optimizer, group).name != "sgd"
-            for group in self._optimizer.param_groups
-        ):
-            warn(
-                "optimizer.state is empty, because the servers have the "
-                f"moments. Read them with state_dict(); {RESET_MOMENTS}"
-            )
-
     def __bool__(self) -> bool:
         return True
 
-    def __reduce__(self) -> Any:
-        return defaultdict, (dict,)
-
-    def __getattribute__(self, name: str) -> Any:
-        if not name.startswith("_"):
-            self._report()
-        return super().__getattribute__(name)
-
     def __missing__(self, key: Any) -> dict[str, Any]:
-        self._report()
-        return {}
-
-    def __setitem__(self, key: Any, value: Any) -> None:
-        self._report()
+        return _Absent(self._optimizer)
 
     def __iter__(self) -> Any:
-        self._report()
+        if self._has_moments():
+            warn(f"{_IS_EMPTY}; {_USE_STATE_DICT}")
         return iter(())
+
+    def keys(self) -> Any:
+        return list(self)
+
+    items = values = keys
 
 
 def save(pipeline: Pipeline) -> dict[str, Any]:
@@ -170,6 +176,12 @@ def load(pipeline: Pipeline, state_dict: Any, takes_moments: bool) -> None:
     names = [rows.name for rows in tables.adopted]
     if len(names) == len(others) and others.keys().isdisjoint(names):
         names = list(others)  # the run was saved under another name
+    if unused := others.keys() - names:
+        raise invalid(
+            f"the saved moments of {', '.join(sorted(unused))} match no table",
+            'give the tables their saved names, or remove them from "tables" '
+            "in the state",
+        )
     left = {parameter: states.get(key, {}) for parameter, key in keys.items()}
     loaded = {x: left.pop(p) for p in keys if (x := by_handle.get(id(p)))}
     adopted = zip(tables.adopted, names, strict=True)
@@ -185,8 +197,6 @@ def load(pipeline: Pipeline, state_dict: Any, takes_moments: bool) -> None:
     if held := [p for p in left if dense and p in dense.remotes]:
         dense.upload_moments([(dense.remotes[p], left.pop(p)) for p in held])
     pipeline.optimizer.state.update(left)
-    if unused := others.keys() - names:
-        warn(f"the saved moments of {', '.join(sorted(unused))} match no table")
     # If all workers load one checkpoint, its residuals must count once.
     residuals = state_dict.get("residuals", {"rank": None, "values": {}})
     own = team_of(pipeline.cluster).rank in (None, residuals["rank"] or 0)

@@ -12,7 +12,6 @@ from torch.optim import Optimizer
 from paramo.cluster import Cluster
 from paramo.errors import InvalidArgument, ParamoError, ResourceExhausted
 from paramo.internal import Link
-from paramo.torch import foreign
 from paramo.torch.messages import rejected_gradient
 from paramo.torch.registry import registry
 from paramo.torch.step.pending import PendingStep
@@ -77,8 +76,6 @@ class Pipeline:
         self.tables.close()
 
     def zero_grad(self, set_to_none: bool = True) -> None:
-        if self.tables.names:
-            foreign.check_loop()
         self.steps.catch_up()
         self.tables.zero_grad(set_to_none)
         if set_to_none:

@@ -13,7 +13,7 @@ from paramo.rules import Constant, Zeros
 from paramo.table import RowLimits, Table
 from paramo.torch import callers
 from paramo.torch.messages import invalid, warn
-from paramo.torch.table import loaded_rows, row_ages, snapshots
+from paramo.torch.table import loaded_rows, row_ages, snapshots, unsaved
 from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Load
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.saved_table import Part, SavedTable
@@ -31,6 +31,16 @@ def fits_inline(size: int) -> bool:
     return size <= _INLINE_BYTES_MAX
 
 
+def too_large(rows: Rows, part: str) -> unsaved.Unsaved:
+    """Returns the entry for the "rows" or "moments" that do not fit inline."""
+    hint = unsaved.SNAPSHOTS_HINT
+    if rows.is_served:
+        hint = "export the table from one of its snapshots instead"
+    return unsaved.Unsaved(
+        f"the state lacks the {part} of {rows.name}, which exceeds 1 GiB", hint
+    )
+
+
 def dense_keys(rows: Rows, keys: Tensor) -> Tensor | None:
     """Returns all of PyTorch's indices, if they cover `keys` and are few."""
     if rows.count and fits_inline(rows.count * rows.dim * 4):
@@ -45,7 +55,8 @@ def uses_snapshots(rows: Rows) -> bool:
 
 
 def save_rows(rows: Rows, metadata: dict[str, Any]) -> dict[str, Any]:
-    """Uses PyTorch's format where possible; is empty beyond 1 GiB of rows.
+    """Uses PyTorch's format where possible. Beyond 1 GiB of rows, "weight"
+    is an entry that cannot be saved.
 
     It adds the checkpoint's origin to `metadata` and, under max_rows, the
     stored keys, newest first. A plain module ignores those.
@@ -62,7 +73,7 @@ def save_rows(rows: Rows, metadata: dict[str, Any]) -> dict[str, Any]:
         return {"snapshot": snapshots.take(rows, Part.VALUES).encode()}
     stored = rows.stored(_INLINE_BYTES_MAX)
     if stored is None:
-        return {}
+        return {"weight": too_large(rows, "rows").like(rows.gradient.handle)}
     keys, values = stored
     if loaded_rows.limits_of(rows).max_rows:
         metadata["stored_keys"] = row_ages.newest_first(rows.source(), keys)
@@ -72,28 +83,27 @@ def save_rows(rows: Rows, metadata: dict[str, Any]) -> dict[str, Any]:
     return {"keys": keys, "values": values, "seed": seed}
 
 
-def in_one_entry(rows: Rows, entries: dict[str, Tensor]) -> Any:
-    """Returns PyTorch's weight, or else the entries as a tuple of pairs.
+def in_one_entry(entries: dict[str, Tensor]) -> Any:
+    """Returns the entries as a tuple of pairs.
 
     `torch.distributed.checkpoint` loads only the keys and tensor sizes that the
     model already has, but it replaces a tuple as a whole.
     """
-    if not entries:
-        raise invalid(
-            f"{rows.name} exceeds 1 GiB",
-            'pass snapshots=URL to the module, or table_options={"snapshots": '
-            "URL}",
-        )
-    return entries.get("weight", tuple(entries.items()))
+    return tuple(entries.items())
 
 
 def take_entries(state: dict[str, Any], prefix: str) -> dict[str, Any]:
     """Removes a table's entries from `state`, and returns them. They may be the
-    result of `save_rows` or of `in_one_entry`."""
+    result of `save_rows` or of `in_one_entry`.
+
+    Raises:
+        InvalidArgument: the state lacks the rows.
+    """
     if isinstance(state.get(f"{prefix}weight"), tuple):
         return dict(state.pop(f"{prefix}weight"))
     found = {x: state.pop(prefix + x) for x in ENTRIES if prefix + x in state}
     found.pop(ORDER_HINT, None)
+    unsaved.check_saved(found.get("weight"))
     return found
 
 

@@ -1,4 +1,4 @@
-"""Warns when a table's results differ from those of a local weight."""
+"""Notices when a table's results differ from those of a local weight."""
 
 import weakref
 import zlib
@@ -45,9 +45,10 @@ class RowChecks:
             and rule.name != "sgd"
             and (earlier[0] is not state or earlier[1] != writes)
         ):
-            warn(
+            raise invalid(
                 f"{self._name} keeps its moments on the servers although the "
-                f"optimizer or its state was replaced; {RESET_MOMENTS}"
+                "optimizer or its state was replaced",
+                RESET_MOMENTS,
             )
         if not self._warned_of_rule and translate.updates_unused_rows(
             rule, group
@@ -99,9 +100,10 @@ class RowChecks:
         saved = self._saved
         self._saved = None
         if saved and _checksum(saved[0]) != saved[1]:
-            warn(
+            raise invalid(
                 f"state_dict() holds a copy of {self._name}, so modifying it "
-                "does not change the rows; pass it to load_state_dict"
+                "does not change the rows",
+                "pass it to load_state_dict, or modify a clone",
             )
 
 

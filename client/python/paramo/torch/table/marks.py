@@ -62,6 +62,13 @@ class Marks:
         for name in names:
             self.tables.pop(name, None)
 
+    def check(self, table: str, action: str) -> None:
+        """Raises FailedPrecondition if the table has a mark."""
+        if self.has(table):
+            raise FailedPrecondition(
+                _describe(table), action=action, hint=_remedy(table)
+            )
+
     def warn_of(self, table: str) -> None:
         if self.has(table):
             warn(f"{_describe(table)}; {_remedy(table)}")

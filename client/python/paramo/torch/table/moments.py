@@ -10,7 +10,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import invalid
 from paramo.torch.table import (
     checkpoint,
     loaded_rows,
@@ -18,6 +18,7 @@ from paramo.torch.table import (
     snapshots,
     templates,
     translate,
+    unsaved,
 )
 from paramo.torch.table.marks import MOMENTS_SEED
 from paramo.torch.table.role import OWN_TABLE
@@ -27,17 +28,13 @@ from paramo.torch.team import team_of
 from paramo.torch.tensor.resizable import Resizable
 
 
-def save(rows: Rows) -> dict[str, Tensor]:
+def save(rows: Rows) -> dict[str, Any]:
     """Returns the table's moments, or a reference to a snapshot of the moments
-    if the table has a store."""
+    if the table has a store. Beyond 1 GiB, the result cannot be saved."""
     if checkpoint.uses_snapshots(rows) and rows.source().slots:
         return reference_to(snapshots.take(rows, Part.MOMENTS))
     if (state := _read(rows)) is None:
-        warn(
-            f"the optimizer's state_dict omits {rows.name}, which exceeds "
-            "1 GiB; a module with snapshots=URL saves its moments"
-        )
-        return {"omitted": torch.tensor(True, device="cpu"), **with_step()}
+        return {"omitted": checkpoint.too_large(rows, "moments"), **with_step()}
     return state
 
 
@@ -81,6 +78,8 @@ def unpack(data: Tensor) -> dict[str, Any]:
 def check(rows: Rows, state: dict[str, Any]) -> None:
     """Raises InvalidArgument unless `load` can take this state."""
     state = _unpacked(state)
+    # A checkpoint of release 0.10.0 has a tensor under this key.
+    unsaved.check_saved(state.get("omitted"))
     table = rows.source()
     if not table.slots or state.keys() & {"omitted", "snapshot"}:
         return

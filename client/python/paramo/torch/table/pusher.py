@@ -10,7 +10,7 @@ from torch.optim import Optimizer
 
 from paramo.rules import Rule, UncorrectedAdam
 from paramo.table import Table
-from paramo.torch.messages import warn
+from paramo.torch.messages import invalid
 from paramo.torch.table import decay, translate
 from paramo.torch.table.group_gradient import PlannedKeys
 from paramo.torch.table.sparse_adam import StepCount
@@ -72,10 +72,11 @@ class Pusher:
         first = float(group.get("initial_lr", self.first_lr))
         scale = float(group["lr"]) / first if first else 1.0
         if scale > 1 and "initial_lr" not in group:
-            warn(
+            raise invalid(
                 f"{name} scales its rule's rate by the optimizer's rate over "
-                "that of the first step. For a warm-up by hand, set the "
-                'group\'s "initial_lr" to the final rate'
+                "that of the first step, and that rate has risen",
+                'set the group\'s "initial_lr" to the rate at which the rule '
+                "applies unscaled, such as the final rate of a warm-up",
             )
         return scale
 

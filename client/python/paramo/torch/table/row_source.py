@@ -12,14 +12,13 @@ from torch import Tensor
 from paramo import rules
 from paramo.cluster import Cluster
 from paramo.internal import Link
-from paramo.torch.messages import invalid, needs_distribute, warn
+from paramo.torch.messages import invalid, needs_distribute
 from paramo.torch.table.checks import RowChecks
 from paramo.torch.table.gradient import RowGradient
 from paramo.torch.table.spec import TableSpec
 from paramo.torch.table.weight import (
     TableSource,
     TableWeight,
-    warn_of_placeholder,
 )
 from paramo.torch.table.weight_writes import Result
 from paramo.torch.tensor.sparse_rows import constant_like
@@ -92,9 +91,10 @@ class TableRows(TableSource):
             return self._copy[keys]
         rows = self.rows
         if rows.checks.has_outside_keys and len(keys) == self.count:
-            warn(
+            raise invalid(
                 f"the weight of {self.name} omits the keys outside 0 to "
-                f"{len(keys) - 1}; use state_dict and load_state_dict"
+                f"{len(keys) - 1}",
+                "use state_dict and load_state_dict",
             )
         Link(rows.cluster).settle()  # completes the steps in flight
         handle = rows.gradient.handle
@@ -143,10 +143,14 @@ class TableRows(TableSource):
         self._copy = before
         rows.checks.watch_data(None if is_view else value)
 
-    def stand_in(self) -> Tensor:
-        warn_of_placeholder()
-        handle = self.rows.gradient.handle
-        return torch.zeros(1, 1, dtype=handle.dtype, device=handle.device)
+    def stand_in(self, for_write: bool) -> Tensor:
+        raise invalid(
+            f"{self.name} has hashed keys, so its weight is a placeholder that "
+            "does not reach the rows",
+            "use init=, state_dict, load_state_dict, or the embedding's "
+            "output. Call distribute before DistributedDataParallel, with the "
+            "module that it wraps",
+        )
 
     def too_large(self, count: int) -> Exception:
         return invalid(

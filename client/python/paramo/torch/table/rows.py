@@ -325,7 +325,6 @@ class Rows:
                     self._add_missing(table, *staged, edits)
             elif staged is not None:
                 keys, values = staged
-                self.target.check_upload(table, len(keys))
                 if moments and not has_moments and len(keys) != self.count:
                     moments = {
                         name: x.to_dense()[keys] if getattr(x, "ndim", 0) else x

@@ -1,4 +1,4 @@
-"""Warns when a checkpoint treats a copy of a table's rows as the table.
+"""Notices when a checkpoint treats a copy of a table's rows as the table.
 
 The dense entries of a state dict share memory with the parameters. Programs
 rely on that when they save one dict repeatedly, or only load into it.
@@ -12,7 +12,10 @@ from typing import Any, NamedTuple
 from torch import Tensor
 from torch.utils.weak import WeakIdKeyDictionary
 
-from paramo.torch.messages import warn
+from paramo.torch.messages import invalid, warn
+from paramo.torch.table import unsaved
+
+_GET_AGAIN = "get the model's state again for each checkpoint"
 
 _copies: Any = WeakIdKeyDictionary()
 
@@ -41,12 +44,17 @@ class SavedRows:
 
     @staticmethod
     def check_save(state: Any) -> None:
-        """Accepts the nested state that a distributed checkpoint saves."""
+        """Takes the nested state that a distributed checkpoint saves.
+
+        Raises:
+            InvalidArgument: it lacks a table's rows, or has older ones.
+        """
+        unsaved.check_saved(state)
         if isinstance(state, dict | list):
             for value in state.values() if isinstance(state, dict) else state:
                 SavedRows.check_save(value)
         elif (copy := _find_copy(state)) and copy.steps != copy.owner._steps:
-            copy.owner._warn_of_old_copy()
+            raise invalid(copy.owner._old_copy(), _GET_AGAIN)
 
     def note_copy(self, entries: Iterable[Any]) -> None:
         self._is_current = True
@@ -63,25 +71,23 @@ class SavedRows:
     def check_lookup(self) -> None:
         if self._expects_load:
             self._expects_load = False
-            warn(
+            raise invalid(
                 f"a checkpoint was loaded into a copy of {self._name}, so the "
-                "table is unchanged; pass the loaded state to load_state_dict "
-                "or set_state_dict"
+                "table is unchanged",
+                "pass the loaded state to load_state_dict or set_state_dict",
             )
 
     def check_step(self) -> None:
-        """Also covers `async_save`, whose planner gets unknown copies."""
+        """Also covers `async_save`, whose planner gets unknown copies. It only
+        warns, as the program may have saved just the optimizer's state."""
         self._steps += 1
         lacks_rows = self._has_new_moments and not self._is_current
         self._has_new_moments = self._is_current = False
         if lacks_rows and any(x.owner is self for x in list(_copies.values())):
-            self._warn_of_old_copy()
+            warn(f"{self._old_copy()}; {_GET_AGAIN}")
 
-    def _warn_of_old_copy(self) -> None:
-        warn(
-            f"the model's state dict has an older copy of {self._name}; get "
-            "the model's state again for each checkpoint"
-        )
+    def _old_copy(self) -> str:
+        return f"the model's state dict has an older copy of {self._name}"
 
 
 def _find_copy(entry: Any) -> _Copy | None:

@@ -26,7 +26,7 @@ from paramo.rules import (
 from paramo.table import RowLimits, Table
 from paramo.calls.table_spec import checked_limits
 from paramo.table_batch import count_updates
-from paramo.torch.messages import say, warn
+from paramo.torch.messages import invalid, say, warn
 from paramo.torch.names import derived_name, digest, find_table
 from paramo.torch.table import decay, translate
 from paramo.torch.table.pusher import Pusher
@@ -171,17 +171,6 @@ class Target:
             f"`paramo table alter {table.name} {flags}`"
         )
 
-    def check_upload(self, table: Table, count: int) -> None:
-        """Warns if the table cannot keep `count` rows of its module."""
-        is_measured = isinstance(self.options.get("init"), ModelScale)
-        if is_measured and 0 < (limit := table._limits().max_rows) < count:
-            warn(
-                f"with max_rows={limit}, {table.name} keeps only some of its "
-                f"module's {count} rows, and the others start from random "
-                'values. Pass "init" in table_options to confirm this; load a '
-                "checkpoint after distribute"
-            )
-
     def _is_measured(self) -> bool:
         """Another module's weight may have given the table its scale."""
         init = self.options.get("init")
@@ -298,11 +287,11 @@ def _alter(
             f"models with `paramo table alter {table.name}`",
         )
     if drops and isinstance(init, Normal) and scale > 2 * init.std:
-        warn(
-            f"the rows that {table.name} drops will start again from its "
+        raise invalid(
+            f"the rows that {table.name} drops would start again from its "
             f"Normal({scale:.3g}), but the module has a scale of "
-            f'{init.std:.3g}. To change that, pass "init" in table_options '
-            'with existing="adapt"'
+            f"{init.std:.3g}",
+            'pass "init" in table_options, with existing="adapt"',
         )
     altered = Link(cluster).native.alter_table(table.name, changes)
     text = ", ".join(f"{k} from {info[k]} to {x}" for k, x in changes.items())

@@ -16,6 +16,7 @@ import torch
 from torch import Tensor
 from torch.utils.weak import WeakIdKeyDictionary
 
+from paramo.torch.table import unsaved
 from paramo.torch.table.saved_rows import SavedRows
 from paramo.torch.tensor.resizable import Resizable
 
@@ -90,6 +91,7 @@ def _fit(template: Any, saved: Any) -> None:
         if entry is None or isinstance(entry, dict):
             _fit(value, entry)
             continue
+        unsaved.check_saved(value)
         has_rows = SavedRows.expect_load(value)
         if (
             isinstance(value, Resizable)

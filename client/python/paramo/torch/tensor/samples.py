@@ -71,8 +71,12 @@ class GradientWatch:
                 parameter.register_post_accumulate_grad_hook(self._record)
             )
 
-    def has_changes(self) -> bool:
-        """Whether a gradient has changed to something other than zeros."""
+    def has_changes(self, writes: int | None = None) -> bool:
+        """Whether a gradient has changed to something other than zeros.
+
+        `writes` is the number of expected in-place operators on each gradient.
+        The values are then not compared.
+        """
         known = [
             (grad, *self._recorded[id(p)])
             for p in self._parameters
@@ -82,8 +86,8 @@ class GradientWatch:
         changed = [
             private.values_of(grad)
             for i, (grad, version, _) in enumerate(known)
-            if private.version(grad) != version
-            or data[2 * i] != data[2 * i + 1]
+            if private.version(grad) > version + (writes or 0)
+            or (writes is None and data[2 * i] != data[2 * i + 1])
         ]
         return any(foreach.read_norms(changed, 1))
 

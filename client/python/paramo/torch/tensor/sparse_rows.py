@@ -93,7 +93,7 @@ class SparseRows(Source):
         check_rests([self])
         if self.has_rest:
             if not self.is_exact:
-                return self.keys, self.stand_in()
+                return self.keys, self.stand_in(for_write=False)
             if not self.fits():
                 raise self.too_large(self.shape[0])
             self._align(torch.arange(self.shape[0], device="cpu"))
@@ -129,12 +129,18 @@ class SparseRows(Source):
         tensor.source = source
         source.changed = True
 
-    def stand_in(self) -> Tensor:
-        warn(
+    def stand_in(self, for_write: bool) -> Tensor:
+        difference = (
             "this embedding's grad has one row per used key, so this "
-            "operation differs from PyTorch's; scale, clamp or reduce the "
-            "gradient, or register a hook on the embedding's output"
+            "operation differs from PyTorch's"
         )
+        remedy = (
+            "scale, clamp or reduce the gradient, or register a hook on the "
+            "embedding's output"
+        )
+        if for_write:
+            raise invalid(difference, remedy)
+        warn(f"{difference}; {remedy}")
         return self.values
 
     def too_large(self, count: int) -> Exception:
@@ -372,5 +378,4 @@ def _unscaled(tensor: Tensor) -> Tensor:
     source = getattr(tensor, "source", None)
     if not isinstance(source, SparseRows):
         return tensor
-    source.changed = True
     return source.nonzero()[1]

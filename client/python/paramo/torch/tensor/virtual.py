@@ -50,8 +50,8 @@ class Source:
         """Runs `tensor.data = value`, which leaves other views unchanged."""
         raise NotImplementedError
 
-    def stand_in(self) -> Tensor:
-        """Warns, and returns a placeholder that does not reach the rows."""
+    def stand_in(self, for_write: bool) -> Tensor:
+        """Returns what an operator gets unless `is_exact`, or raises."""
         raise NotImplementedError
 
     def check_group(self, group: dict[str, Any]) -> None:
@@ -265,6 +265,12 @@ def refuse_plain_optimizer() -> None:
 
 
 def _run_on_copies(func: Any, args: Any, kwargs: Any) -> Any:
+    if func.namespace == "c10d":  # it writes after it has returned
+        raise invalid(
+            "a table and its gradient cannot take part in a collective",
+            "leave them out; all workers share the table, and the servers "
+            "average its gradients",
+        )
     groups: dict[Source, list[Virtual]] = {}
     for tensor in virtuals((args, kwargs)):
         groups.setdefault(tensor.source, []).append(tensor)
@@ -272,10 +278,9 @@ def _run_on_copies(func: Any, args: Any, kwargs: Any) -> Any:
     copies: dict[int, Tensor] = {}
     pending = []
     for source, tensors in groups.items():
-        # A collective changes its arguments after it has returned.
-        if func.namespace == "c10d" or not source.is_exact:
+        if not source.is_exact:
             refuse_plain_optimizer()
-            rows = source.stand_in()
+            rows = source.stand_in(source in changes)
             copies |= {
                 id(x): x._within(rows, 0)
                 if rows.shape == source.shape
