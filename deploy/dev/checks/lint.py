@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from inspections import check_inspections
 from tidy import Tidy
 
 
@@ -37,6 +38,7 @@ def main() -> int:
                      "--config-file=client/python/pyproject.toml",
                      "--no-error-summary", f"--cache-dir={args.cache}/mypy"],
                     typed),
+        "inspections": check_inspections(),
     }
     if any(name.startswith("client/python/paramo/") for name in python):
         passed["import-linter"] = check_imports()

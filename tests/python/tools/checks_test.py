@@ -84,6 +84,35 @@ def test_new_files_are_checked(repository, name, text, verdict):
     assert done.returncode == (verdict != "no findings")
 
 
+CALL = "from paramo.torch import callers\ncallers.is_within()\n"
+ENTRY = "torch/a.py is_within 1 guide.md  # the reason\n"
+
+
+@pytest.mark.parametrize("source, listed, finding", [
+    (CALL, ENTRY, "no findings"),
+    (CALL, "", "torch/a.py: new stack inspection callers.is_within"),
+    (CALL + "callers.is_within()\n", ENTRY, "new stack inspection"),
+    ("from .callers import is_within as f\nf()\n", "", "new stack inspection"),
+    ("from . import callers as c\nc.is_within()\n", "", "new stack inspection"),
+    ("", ENTRY, "stale entry for is_within in torch/a.py"),
+    (CALL, ENTRY.replace("guide", "gone"), "gone.md does not exist"),
+    ("import sys\nsys._getframe()\n", "", "a.py:2: only"),
+    ("from inspect import stack\nstack()\n", "", "may use stack"),
+    ("error.__traceback__.tb_frame\n", "", "may use tb_frame"),
+    ("import torch\ntorch.stack([])\n", "", "no findings")])
+def test_stack_inspections_must_be_listed(repository, source, listed, finding):
+    write("guide.md", "")
+    write("client/python/paramo/torch/callers.py",
+          "import sys\ndef is_within():\n    return sys._getframe()\n")
+    write("client/python/paramo/torch/a.py", source)
+    write("deploy/dev/checks/inspections.txt", listed)
+    commit()
+    git("tag", "--force", "release")  # the other linters skip these files
+    done = lint("--no-tidy")
+    assert finding in done.stdout
+    assert done.returncode == (finding != "no findings")
+
+
 def test_tidy_reports_on_new_headers_only_and_notices_edits(repository):
     run("cmake", "-Bbuild", "-GNinja",
         "-DCMAKE_EXPORT_COMPILE_COMMANDS=ON").check_returncode()
