@@ -35,7 +35,8 @@ def plain_model(cluster, name, placement="servers", **options):
     model = torch.nn.Embedding(50, 1, _weight=torch.zeros(50, 1))
     plain = torch.optim.SGD(model.parameters(), 1)
     options = {"name": name, "existing": "resume", **options}
-    if placement == "servers":
+    options |= {"dense": "external"} if placement == "external" else {}
+    if placement in ("servers", "external"):
         return model, paramo.torch.distribute(model, plain, cluster, **options)
     options |= {"checkpoint_steps": 1, "lease": 60}
     if placement == "replicate":

@@ -136,11 +136,12 @@ def test_constant_and_random_tensors_say_nothing_of_the_order(client, seed):
     assert len(found) == seed
 
 
-def test_a_loader_that_ends_before_its_position_warns(client):
+def test_a_loader_that_ends_before_its_position_is_refused(client):
     """An iterator has no length that would show the change beforehand."""
     take(client, "shortened", iter([[1], [2], [3], [4]]), 3)
-    with pytest.warns(DifferenceWarning, match="ended after 2 batches, but 3"):
-        assert take(client, "shortened", iter([[1], [2]]), None)[0] == []
+    _, optimizer = plain_model(client, "shortened")
+    with optimizer, pytest.raises(ValueError, match="after 2 batches, but 3"):
+        next(optimizer.batches(iter([[1], [2]])))
 
 
 @pytest.mark.parametrize("steps", [11, 13])
@@ -197,11 +198,10 @@ def test_a_loaded_state_applies_to_one_epoch(client, processes):
 
 
 @pytest.mark.parametrize("has_rank", [False, True])
-def test_a_joiner_without_a_rank_may_repeat_a_share(
-    address, has_rank, monkeypatch
-):
+def test_a_joiner_needs_a_rank_for_its_share(address, has_rank, monkeypatch):
     monkeypatch.delenv("RANK", raising=False)
     is_training, name = threading.Event(), f"share{next(numbers)}"
+    refusals = []
 
     def work(cluster, member):
         assert not member or is_training.wait(WAIT)
@@ -210,19 +210,19 @@ def test_a_joiner_without_a_rank_may_repeat_a_share(
         model, optimizer = plain_model(cluster, name, "replicate", **options)
         data = range(10**6)
         sampler = DistributedSampler(data, 2, member, shuffle=False)
-        with optimizer:
-            for ids in optimizer.batches(DataLoader(data, sampler=sampler)):
-                step(model, optimizer, ids % 2)
-                is_training.set()
-                if model.weight[1] > 0:
-                    return
+        loader = DataLoader(data, sampler=sampler)
+        try:
+            with optimizer:
+                for ids in optimizer.batches(loader):
+                    step(model, optimizer, ids % 2)
+                    is_training.set()
+                    if model.weight[1] > 0 or refusals:
+                        return
+        except paramo.InvalidArgument as error:
+            refusals.append((member, "without $RANK" in str(error)))
 
-    with warnings.catch_warnings(record=True) as found:
-        warnings.simplefilter("always", DifferenceWarning)
-        in_threads(address, 2, work)
-    assert ["without $RANK" in str(x.message) for x in found] == (
-        [] if has_rank else [True]
-    )
+    in_threads(address, 2, work)
+    assert refusals == ([] if has_rank else [(1, True)])
 
 
 class Numbers:

@@ -214,9 +214,10 @@ def test_the_last_of_two_optimizers_commits_a_batch(address, client):
 
 def test_break_gives_back_the_batch_that_was_not_trained(client):
     model, optimizer = plain_model(client, "broken")
+    sampler = Sampler(50, 5)
     with optimizer:
         for limit in 2, 5, None:
-            for ids in optimizer.batches(Sampler(50, 5)):
+            for ids in optimizer.batches(sampler):
                 if optimizer.steps == limit:
                     break
                 step(model, optimizer, ids)

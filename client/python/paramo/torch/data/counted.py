@@ -13,7 +13,7 @@ from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Epoch, Pace
 from paramo.torch.data.position import Position
 from paramo.torch.data.seek import PATIENCE_SECONDS
-from paramo.torch.messages import warn
+from paramo.torch.messages import invalid, warn
 
 
 class CountedLoader:
@@ -70,16 +70,9 @@ class CountedLoader:
         self._check_size(loaders.batch_size_of(loop.loader))
         self._check_length(loaders.length_of(loop.loader), is_late)
         start = progress.batch
-        sampler = loaders.index_sampler_of(loop.loader)
-        is_share = self.may_be_share or getattr(sampler, "num_replicas", 1) > 1
-        if is_late and start and is_share and self._rank is None:
-            warn(
-                f"this worker joins epoch {epoch} without $RANK or rank=, so "
-                "a loader that divides the data by rank may have a peer's "
-                "share and repeat its batches. Give it the rank of the worker "
-                "that it replaces, or use a paramo.torch.Sampler"
-            )
-        batches = _seek(loop, start, epoch, pace, is_late)
+        if is_late and start and self._rank is None:
+            self._check_share(loop.loader, epoch)
+        batches = _seek(loop, progress, epoch, pace, is_late)
         # A joiner does not chase the batches that the run took meanwhile.
         index = max(start, progress.batch)
         lists = iter(lambda: list(itertools.islice(batches, each)), [])
@@ -99,6 +92,21 @@ class CountedLoader:
             self._progress.batch += self.unstepped
             self._progress.workers = self._size
         self.unstepped = 0
+
+    def _check_share(self, loader: Any, epoch: int) -> None:
+        """Checks the loader of a worker that joins without a known rank."""
+        problem = (
+            f"this worker joins epoch {epoch} without $RANK or rank=, so a "
+            "loader that divides the data by rank may have a peer's share"
+        )
+        hint = (
+            "give it the rank of the worker that it replaces, or use a "
+            "paramo.torch.Sampler"
+        )
+        if getattr(loaders.index_sampler_of(loader), "num_replicas", 1) > 1:
+            raise invalid(problem, hint)
+        if self.may_be_share:
+            warn(f"{problem}; {hint}")
 
     def _check_length(self, length: int, is_late: bool) -> None:
         """A late worker may have a share that no peer has had."""
@@ -127,12 +135,14 @@ class CountedLoader:
 
 
 def _seek(
-    loop: Loop, count: int, epoch: int, pace: Pace, is_late: bool
+    loop: Loop, progress: Position, epoch: int, pace: Pace, is_late: bool
 ) -> Iterator[Any]:
     reading = loop.reading
-    if count and not reading.knows_shuffle:
+    count = progress.batch
+    if count and not reading.knows_order:
         loaders.warn_if_shuffled(loop.loader)
-    seek = reading.seek(loop.loader, count - reading.resume_iterator(count))
+    loader, start = reading.reopen(count, lambda: progress.batch)
+    seek = reading.seek(loader, count - start)
     wait = PATIENCE_SECONDS if is_late else None
     while (batches := seek.result(wait)) is None:
         wait = 0

@@ -218,17 +218,23 @@ class LoaderSource:
             if point.offset > max(held.read, 1):  # its steps were lost
                 point = Point()
         self.close()
-        reading = self._reading
-        taken = reading.resume_iterator(held.read)
-        point = Point() if taken else point
+        is_known = self._reading.knows_order and held.read > 0
+        start = 0
+        if not last.has_state:
+            loader, start = self._reading.reopen(
+                held.read, lambda: held.stepped
+            )
+            point = Point() if is_known else point
         self._pass = LoaderPass(loader, last.has_state, point, held.read)
-        self._pass.start += taken
+        self._pass.start += start
         count = held.read - self._pass.start
-        if is_begun and not (point.checks or (count and reading.knows_shuffle)):
+        if is_begun and not (point.checks or is_known):
             warn_if_shuffled(loader, self._pass.is_restored)
-        if last.has_state or not has_indices(loader):
-            loader = self._pass
-        self._seek = reading.seek(loader, count, last.has_state)
+        if last.has_state:
+            self._seek = Seek(self._pass, count)
+        else:
+            batches = loader if has_indices(loader) else self._pass
+            self._seek = self._reading.seek(batches, count)
         self._place = (held.lane.claim, held.read)
         self._opening = None
 

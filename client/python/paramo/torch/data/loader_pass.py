@@ -116,7 +116,7 @@ class LoaderPass:
                 self._verify(batch)
             is_recent = offset >= self._trained - 1
             if is_recent if self.has_state else offset <= 2:
-                now = _checksums(batch)
+                now = checksums(batch)
                 self._note(offset, sorted(now - before))
                 before = now
             yield batch
@@ -137,7 +137,7 @@ class LoaderPass:
     def _verify(self, batch: Any) -> None:
         """One equal tensor suffices, since others may be random transforms."""
         checks = self._point.checks
-        if checks and _checksums(batch).isdisjoint(checks):
+        if checks and checksums(batch).isdisjoint(checks):
             warn(
                 "the loader continues in the middle of an epoch with other "
                 "batches than it had, so examples are skipped and repeated. "
@@ -162,7 +162,7 @@ class LoaderPass:
         return base64.b64encode(data).decode()
 
 
-def _checksums(batch: Any) -> set[int]:
+def checksums(batch: Any) -> set[int]:
     """Of the start of each CPU tensor, or else of the strings and integers."""
     parts = [
         x.flatten()[:_VALUES_MAX].double().numpy().tobytes()

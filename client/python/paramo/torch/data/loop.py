@@ -40,7 +40,7 @@ class Loop:
             self.reading = Reading(Stream)  # partitions have their own names
             self.source = StreamSource(self.loader)
         elif sampler := sampler_of(self.loader):
-            self.reading = Reading(getattr(self.loader, "dataset", None))
+            self.reading = Reading(getattr(self.loader, "dataset", sampler))
             self.source = DatasetSource(self.loader, sampler)
         else:
             self.reading = Reading(self.loader, index_sampler_of(self.loader))

@@ -77,10 +77,10 @@ class Sampler:
         self.seed: int = int(seed)
         self.drop_last: bool = bool(drop_last)
         self._indices: Iterator[list[int]] | None = None
-        self._was_measured: bool = False
+        self._was_measured: bool = False  # while `workers` was None
 
     def __len__(self) -> int:
-        self._was_measured = True
+        self._was_measured |= self.workers is None
         return self._count()
 
     def __bool__(self) -> bool:
@@ -89,11 +89,6 @@ class Sampler:
     def _share_among(self, workers: int) -> None:
         """Sets `workers`, for a run whose workers all take every step."""
         if self.workers is None and workers > 1:
-            if self._was_measured:
-                warn(
-                    f"len(loader) has counted the batches of all {workers} "
-                    f"workers. Pass workers={workers} to the Sampler"
-                )
             least = self.batch_size * workers if self.drop_last else 1
             check_count("the data set's length", self.examples, least)
             self.workers = workers
@@ -178,28 +173,28 @@ class DatasetSource:
         }
 
     def check(self, workers: int, is_scheduled: bool) -> None:
-        """Warns of a loop that expects each worker to get `len` batches."""
+        """Notices a loop that expects each worker to get `len` batches."""
         sampler = self._sampler
-        fix = f"Pass workers={workers} to the Sampler"
         if sampler.workers not in (None, workers):
             raise invalid(
                 f"the Sampler has workers={sampler.workers}, but the run has "
                 f"{workers}",
                 "give both the same number",
             )
-        if sampler.workers or workers == 1:
-            return
-        if is_scheduled and sampler._was_measured:
-            warn(
-                f"len(loader) counts the batches of all {workers} workers, so "
-                f"a schedule of that length ends too late. {fix}, or compute "
-                "the schedule from len(dataset)"
+        if workers > 1 and is_scheduled and sampler._was_measured:
+            raise invalid(
+                f"len(loader) has counted the batches of all {workers} "
+                "workers, so a schedule of that length would end too late",
+                f"pass workers={workers} to the Sampler, or compute the "
+                "schedule from len(dataset)",
             )
-        if sampler._count() % workers and has_process_group():
+        is_uneven = not sampler.workers and sampler._count() % workers
+        if is_uneven and has_process_group():
             warn(
                 f"{workers} workers share {sampler._count()} batches, so a "
                 "call of torch.distributed in the loop would wait for ever "
-                f"for a worker without a batch. {fix}, or use optimizer.mean"
+                f"for a worker without a batch. Pass workers={workers} to the "
+                "Sampler, or use optimizer.mean"
             )
 
     def ends(self, ledger: Ledger, turn: Turn) -> dict[int, int]:

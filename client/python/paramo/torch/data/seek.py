@@ -18,20 +18,23 @@ PATIENCE_SECONDS = 0.5
 
 
 def _skipping(
-    sampler: Iterable[Any], count: int, read: Callable[[Any], Iterator[Any]]
+    sampler: Iterable[Any], skipped: range, read: Callable[[Any], Iterator[Any]]
 ) -> Iterator[Any]:
     """A generator starts the sampler only when the loader asks for indices."""
-    yield from itertools.islice(read(sampler), count, None)
+    indices = read(sampler)
+    yield from itertools.islice(indices, skipped.start)
+    yield from itertools.islice(indices, len(skipped), None)
 
 
-def without_first(
-    loader: Any, count: int, read: Callable[[Any], Iterator[Any]]
+def without(
+    loader: Any, skipped: range, read: Callable[[Any], Iterator[Any]] = iter
 ) -> Any:
-    """Copies a loader that `has_indices`. `read` iterates over its sampler."""
+    """Copies a loader that `has_indices`, and leaves out the batches with these
+    numbers. `read` iterates over its sampler."""
     loader = copy.copy(loader)
     fields = vars(loader)
     name = "sampler" if fields["batch_sampler"] is None else "batch_sampler"
-    fields[name] = _skipping(fields[name], count, read)
+    fields[name] = _skipping(fields[name], skipped, read)
     fields["persistent_workers"] = False
     return loader
 
@@ -61,5 +64,5 @@ def has_indices(loader: Any) -> bool:
         isinstance(loader, DataLoader)
         and type(loader).__iter__ is DataLoader.__iter__
         and not isinstance(loader.dataset, IterableDataset)
-        and private.IS_TESTED  # `without_first` replaces read-only fields
+        and private.IS_TESTED  # `without` replaces read-only fields
     )

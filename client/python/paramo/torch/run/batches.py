@@ -6,6 +6,8 @@ import contextlib
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+import torch
+
 from paramo.errors import FailedPrecondition
 from paramo.internal import Link
 from paramo.job import Shard, Shards
@@ -18,7 +20,7 @@ from paramo.torch.data.pace import Pace
 from paramo.torch.data.reading import Reading
 from paramo.torch.data.sampler import DatasetSource, Sampler
 from paramo.torch.data.stored import StoredKeeper
-from paramo.torch.messages import NEW_RUN, say, warn
+from paramo.torch.messages import NEW_RUN, invalid, say, warn
 from paramo.torch.run import preemption, stopping
 from paramo.torch.run.state import RunState
 from paramo.torch.run.stop_request import RunStopped
@@ -94,6 +96,12 @@ class Batches:
         return self.one_epoch(loop)
 
     def one_epoch(self, loop: Loop) -> Iterator[Any]:
+        if not torch.is_grad_enabled():
+            raise invalid(
+                "a loop over optimizer.batches runs without gradients, but "
+                "would count as an epoch of training",
+                "to evaluate, loop over a plain loader without batches",
+            )
         pace = self.pace
         progress = self._progress
         epoch = self.epoch
@@ -228,6 +236,8 @@ class Batches:
 
 class _ShardLoader:
     """Has the batches of one epoch, in the order that `job.shards` promises."""
+
+    dataset = Shards  # each call of `job.shards` continues the same position
 
     def __init__(self, shards: Shards, epoch: int) -> None:
         self._shards = shards
