@@ -1,4 +1,4 @@
-"""`optimizer.clip_grad_norm_` combines the workers' norms."""
+"""Several workers clip by their combined norms, by the mean, or not at all."""
 
 import math
 
@@ -114,6 +114,97 @@ def test_it_equals_pytorchs_after_averaging(on_two_workers):
     assert_close(on_two_workers(batches, clip)[0], expected)
 
 
+def parameters_of(optimizer):
+    return optimizer.param_groups[0]["params"]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda x: nn.utils.clip_grad_norm_(x, 1),
+        lambda x: nn.utils.clip_grad_norm_(x, 1e9),  # a later step may clip
+        lambda x: nn.utils.clip_grad_value_(x, 1),
+        lambda x: [p.grad.data.clamp_(-1, 1) for p in x],
+    ],
+    ids=["norm", "high limit", "value", "by hand"],
+)
+def test_clipping_by_each_worker_is_refused(on_two_workers, change):
+    """The refused step changes nothing, and the loop may go on."""
+
+    def clip(optimizer, _, examples):
+        change(parameters_of(optimizer))
+        with pytest.raises(paramo.InvalidArgument, match="average_gradients"):
+            optimizer.step(examples=examples)
+        assert optimizer.steps == 0
+        optimizer.zero_grad(set_to_none=False)
+
+    for _, found in on_two_workers((([1, 2],), ([2, 3],)), clip, steps=1):
+        assert_close(found, weights(Model()))
+
+
+def test_pytorchs_clipping_is_exact_after_averaging(on_two_workers):
+    def clip(optimizer, _, examples):
+        optimizer.average_gradients(examples)
+        return nn.utils.clip_grad_norm_(parameters_of(optimizer), 1)
+
+    batches = ([1, 2, 2],), ([2, 3],)
+    expected = in_pytorch(batches, [(1, 2)] * 2)
+    assert_close(on_two_workers(batches, clip)[0], expected)
+
+
+def train_with_scaler(address, name, placement, unscales, clipped=None):
+    """`clipped` is the index of the one parameter that the loop clips."""
+    batches = ([1, 2, 2],), ([2, 3],)
+
+    def work(cluster, rank):
+        model, scaler = Model(), torch.amp.GradScaler("cpu", init_scale=1000)
+        options = {"name": name, "workers": 2, "scaler": scaler}
+        with remote.distribute(
+            model, sgd(model), cluster, **options, **PLACEMENTS[placement]
+        ) as optimizer:
+            for _ in range(2):
+                optimizer.zero_grad(set_to_none=False)
+                loss = model(*batches[rank]) * EXAMPLES[rank] / 2
+                scaler.scale(loss).backward()
+                if unscales:
+                    scaler.unscale_(optimizer)
+                if clipped is not None:
+                    own = parameters_of(optimizer)[clipped]
+                    nn.utils.clip_grad_norm_(own, 1)
+                scaler.step(optimizer)
+                scaler.update()
+            return weights(model)
+
+    _, expected = in_pytorch(batches, [(math.inf, 2)] * 2)
+    assert_close(run_workers(address, 2, work), [expected] * 2)
+
+
+@pytest.mark.parametrize("unscales", [False, True])
+def test_a_scaler_needs_no_averaging(address, name, placement, unscales):
+    train_with_scaler(address, name, placement, unscales)
+
+
+@pytest.mark.parametrize(
+    ("placement", "clipped"), [("servers", 0), ("servers", 1), ("hybrid", 1)]
+)
+def test_a_scaler_does_not_hide_clipping(address, name, placement, clipped):
+    with pytest.raises(paramo.InvalidArgument, match="average_gradients"):
+        train_with_scaler(address, name, placement, True, clipped)
+
+
+def test_an_asynchronous_worker_clips_its_own_update(address, name):
+    def work(cluster, rank):
+        model = nn.Embedding(2, 1, _weight=torch.zeros(2, 1))
+        options = {"name": name, "workers": 2, "sync": paramo.Async()}
+        with remote.distribute(model, sgd(model), cluster, **options) as run:
+            (5 * model(ids := torch.tensor(rank))).backward()
+            nn.utils.clip_grad_norm_(model.parameters(), 1)
+            run.step()
+            return model(ids).item()
+
+    assert run_workers(address, 2, work) == pytest.approx([-0.1] * 2, 1e-5)
+
+
 def test_it_moves_no_rows(on_two_workers, placement, monkeypatch):
     write, written = Mailbox.write, []
 
@@ -156,7 +247,8 @@ def test_a_worker_without_batches_does_not_hold_up_its_peer(
             for ids in optimizer.batches([[rank]] * (1 + 2 * rank)):
                 optimizer.zero_grad()
                 model(ids).backward()
-                own = nn.utils.clip_grad_norm_(model.parameters(), torch.inf)
+                own = [x.grad.norm() for x in model.parameters()]
+                own = torch.stack(own).norm()
                 norms.append((own, optimizer.clip_grad_norm_(1)))
                 optimizer.step()
         return norms

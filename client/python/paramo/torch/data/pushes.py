@@ -38,6 +38,11 @@ class Pushes:
     def is_in_loop(self) -> bool:
         return self._cursor.epoch is not None
 
+    @property
+    def is_masking(self) -> bool:
+        """Whether some shards already have the batches of the current step."""
+        return bool(self._cursor.mask)
+
     def apply(self) -> None:
         for each in registry(self.main.cluster).pipelines:
             masks.apply(self._cursor.mask, each, self._keeper.part_of(each))

@@ -1,7 +1,6 @@
-"""Warns when an optimizer's results differ from those of plain PyTorch."""
+"""Notices when an optimizer's results differ from those of plain PyTorch."""
 
 from __future__ import annotations
-
 
 from paramo.internal import Link
 from paramo.torch.messages import DenseTrafficWarning, invalid, warn
@@ -10,6 +9,7 @@ from paramo.torch.run.state import RunState
 from paramo.torch.servers import heap
 from paramo.torch.servers.buffer_checks import BufferChecks
 from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.step import clipping
 from paramo.torch.step.table_set import TableSet
 from paramo.torch.table import gradient, translate
 from paramo.torch.table.rows import Rows
@@ -66,15 +66,10 @@ class StepChecks:
         if not (member := Link(self._cluster).shared):
             return
         self._buffers.before_step(member, self.buffers_checked)
-        if not (averaged or clipped) and (
-            self._dense.gradients.has_changes()
-            or gradient.any_modified(tables.all_gradients())
-        ):
-            warn(
-                "each worker sets or changes its own gradient, not the mean. "
-                "To clip, scale or project the mean, first call "
-                "optimizer.average_gradients()"
-            )
+        # Under other policies, each worker's gradient is an update of its own.
+        if member.is_bsp and not (averaged or clipped):
+            if self._has_changed_gradients(tables):
+                raise clipping.own_gradient_error()
         if not averaged and any(
             p.requires_grad
             and p.grad is None
@@ -102,6 +97,15 @@ class StepChecks:
                 "current rows with old dense layers; to serve it, call "
                 "paramo.torch.attach and refresh()"
             )
+
+    def _has_changed_gradients(self, tables: TableSet) -> bool:
+        """The writes of `GradScaler` and of a repeated batch do not count."""
+        pushes = registry(self._cluster).pushes
+        if pushes and pushes.is_masking:
+            return False
+        if gradient.any_modified(tables.all_gradients()):
+            return True
+        return self._dense.gradients.has_changes(clipping.scaler_writes())
 
     def _check_traffic(self) -> None:
         """Warns in the step in which the dense layers pass the limit."""

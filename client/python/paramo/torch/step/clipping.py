@@ -6,12 +6,17 @@ belonged to different parameters, which is exact if no two share a row.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Iterable, Sequence
+from types import SimpleNamespace
+from typing import Any
 
 import torch
 from torch import Tensor
 from torch.optim import Optimizer
 
+from paramo.errors import InvalidArgument
+from paramo.torch import callers, private
 from paramo.torch.messages import invalid
 from paramo.torch.table import gradient
 from paramo.torch.table.gradient import RowGradient
@@ -19,6 +24,35 @@ from paramo.torch.table.rows import by_handle
 from paramo.torch.tensor import foreach
 
 _EPSILON = 1e-6  # as in torch.nn.utils.clip_grad_norm_
+
+
+def own_gradient_error() -> InvalidArgument:
+    return invalid(
+        "this worker has clipped, changed or set its own gradient, which is "
+        "not the mean gradient of the workers",
+        "call optimizer.average_gradients() after backward() to get PyTorch's "
+        "result, or clip with optimizer.clip_grad_norm_(max_norm), which is "
+        "faster but approximate",
+    )
+
+
+def scaler_writes() -> int | None:
+    """Returns how far a running `GradScaler.step` has advanced the version of
+    each gradient, or None outside such a step."""
+    found = callers.scaler_in_step()
+    return _count_scaler_writes() if found and found[0].is_enabled() else None
+
+
+@functools.cache
+def _count_scaler_writes() -> int:
+    weight = torch.ones((), dtype=torch.float32, device="cpu")
+    grad = weight.grad = torch.ones_like(weight)
+    optimizer: Any = SimpleNamespace(param_groups=[{"params": [weight]}])
+    scaler = torch.amp.GradScaler("cpu")
+    scaler.scale(weight)
+    before = private.version(grad)
+    scaler.unscale_(optimizer)
+    return private.version(grad) - before
 
 
 def dense_gradients(optimizer: Optimizer) -> list[Tensor]:
