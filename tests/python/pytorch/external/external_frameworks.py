@@ -91,7 +91,7 @@ def with_transformers(address, name, folder, kills):
         num_train_epochs=2,
         save_strategy="epoch",
         train_sampling_strategy="sequential",
-        max_grad_norm=1e9,
+        max_grad_norm=0.05,
         use_cpu=True,
         disable_tqdm=True,
     )

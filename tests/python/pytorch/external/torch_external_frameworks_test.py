@@ -1,6 +1,5 @@
 """Lightning, Accelerate, Transformers and the optimizers of TorchRec."""
 
-import warnings
 from importlib.util import find_spec
 
 import pytest
@@ -34,8 +33,11 @@ def fresh_ranks(tmp_path_factory):
 def train(framework, *arguments, kills):
     import external_frameworks
 
-    warnings.filterwarnings("ignore", "clipping computes a table's norm")
     getattr(external_frameworks, f"with_{framework}")(*arguments, kills)
+
+
+def clip(model):
+    torch.nn.utils.clip_grad_norm_(model.parameters(), 0.05)
 
 
 def plain_torchrec():
@@ -62,7 +64,8 @@ def test_a_killed_run_restarts_at_another_size_and_equals_one_process(
         pytest.skip("TorchRec is not installed")
     call = train, framework, address, name, tmp_path
     kill_and_restart(fresh_ranks, before, after, *call)
-    expected = dict(one_process(EPOCH_STEPS * 2))
+    clips = clip if framework == "transformers" else None
+    expected = dict(one_process(EPOCH_STEPS * 2, after_backward=clips))
     if framework == "torchrec":
         expected = dict(*fresh_ranks.run(1, plain_torchrec))
     torch.testing.assert_close(stored_weights(address, name), expected)

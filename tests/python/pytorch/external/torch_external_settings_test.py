@@ -16,7 +16,7 @@ import paramo.torch as remote  # noqa: E402
 import torch.distributed.checkpoint as dcp  # noqa: E402
 from external_model import ROWS, STEPS, Net, Stack, one_process  # noqa: E402
 from paramo.torch.cpu_group import CpuGroup  # noqa: E402
-from paramo.torch.run import launch, recorder  # noqa: E402
+from paramo.torch.run import attempts, launch  # noqa: E402
 from torch import distributed, nn  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel  # noqa: E402
 
@@ -71,7 +71,7 @@ class Factors(nn.Module):
         return (self.users(ids[:, 0]) * self.items(ids[:, 1])).sum(1)
 
 
-def train_factors(address, name, options):
+def train_factors(address, name):
     model = Factors()
     optimizer = torch.optim.SGD(model.parameters(), 0.1)
     with contextlib.ExitStack() as stack:
@@ -81,22 +81,18 @@ def train_factors(address, name, options):
                 model, optimizer, cluster, name=name, dense="external"
             )
             stack.push(optimizer)
-        wrapped = DistributedDataParallel(model, **options)
+        wrapped = model if name else DistributedDataParallel(model)
         for ids in STEPS:
             optimizer.zero_grad()
             own = ids.chunk(2)[distributed.get_rank()]
             (wrapped(own) - 1).square().mean().backward()
             optimizer.step()
-        assert len(list(wrapped.parameters())) == 2
-        return dict(wrapped.state_dict())
+        return dict(model.state_dict())
 
 
-@pytest.mark.parametrize(
-    "options", [{}, {"find_unused_parameters": True}, {"static_graph": True}]
-)
-def test_ddp_takes_a_model_of_only_tables(ranks, address, name, options):
-    expected = ranks.run(2, train_factors, address, None, {})
-    found = ranks.run(2, train_factors, address, name, options)
+def test_a_model_of_only_tables_needs_no_ddp(ranks, address, name):
+    expected = ranks.run(2, train_factors, address, None)
+    found = ranks.run(2, train_factors, address, name)
     torch.testing.assert_close(found, expected)
 
 
@@ -199,19 +195,6 @@ def test_a_rank_may_use_only_tables_or_none(ranks, address, name, style, train):
     torch.testing.assert_close(found, expected, rtol=1e-5, atol=1e-5)
 
 
-def measure_norm(address, name):
-    with Stack("ddp", address, name) as run:
-        run.backward(run.own(STEPS[0]))
-        norm = nn.utils.clip_grad_norm_(run.model.parameters(), torch.inf)
-        run.optimizer.step()
-        return norm.item()
-
-
-def test_clipping_without_a_limit_does_not_warn(ranks, address, name):
-    first, second = ranks.run(2, measure_norm, address, name)
-    assert first == second > 0
-
-
 def attempt(dense, address, name, counts, agent, finishes=False):
     """Returns the step at which the ranks begin, as new processes would."""
     variables = {
@@ -225,7 +208,7 @@ def attempt(dense, address, name, counts, agent, finishes=False):
     plain = torch.optim.SGD(model.parameters(), 0.1)
     with (
         mock.patch.dict(os.environ, variables),
-        mock.patch.object(recorder, "_relaunched", {}),
+        mock.patch.object(attempts, "_has_closed", {}),
         mock.patch.object(launch, "_TOKEN", os.urandom(8).hex()),
         mock.patch.object(launch, "_slot", lambda: slot),
         paramo.connect(address) as cluster,

@@ -1,8 +1,7 @@
-"""With dense="external", the ranks take, clip and skip each step together."""
+"""With dense="external", the ranks take and skip each step together."""
 
 import contextlib
 import copy
-import warnings
 from unittest import mock
 
 import paramo
@@ -11,7 +10,6 @@ import pytest
 torch = pytest.importorskip("torch", minversion="2.5")
 import paramo.torch as remote  # noqa: E402
 from external_model import (  # noqa: E402
-    ROWS,
     STEPS,
     Net,
     Stack,
@@ -22,11 +20,9 @@ from external_model import (  # noqa: E402
     plain_optimizer,
     require_pipelines,
 )
-from paramo.torch.cpu_group import CpuGroup  # noqa: E402
 from torch import distributed, nn  # noqa: E402
 from torch.distributed import pipelining  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel  # noqa: E402
-from torch.utils._python_dispatch import TorchDispatchMode  # noqa: E402
 
 pytest_plugins = ["external_fixtures"]
 
@@ -195,81 +191,6 @@ def test_no_rank_takes_a_step_for_which_one_lacks_room(ranks, address, name):
     assert_all_equal(results, one_process([STEPS[0], STEPS[2]]))
 
 
-def clip(model, foreach=None):
-    nn.utils.clip_grad_norm_(model.parameters(), 0.05, foreach=foreach)
-
-
-def disjoint(ids):
-    """The two workers' halves of the result have different ids."""
-    return torch.cat([x % 16 + 16 * i for i, x in enumerate(ids.chunk(2))])
-
-
-def with_clipping(kind, address, name, foreach):
-    with Stack(kind, address, name) as run:
-        with pytest.warns(remote.DifferenceWarning, match="number per rank"):
-            for ids in STEPS:
-                run.optimizer.zero_grad()
-                run.backward(run.own(disjoint(ids)))
-                clip(run.model, foreach)
-                run.optimizer.step()
-                run.scheduler.step()
-        run.optimizer.zero_grad()
-        if is_last_rank():  # the others have no gradient at all
-            run.model.items(torch.tensor([1])).sum().backward()
-        with warnings.catch_warnings(action="ignore"):
-            norm = nn.utils.clip_grad_norm_(run.model.items.parameters(), 9)
-        assert norm == 1  # four ones, from one of two workers
-        run.optimizer.zero_grad()
-        return run.weights()
-
-
-@pytest.mark.parametrize(
-    ("kind", "foreach"),
-    [("ddp", None), ("ddp", True), ("fsdp", None), ("fsdp", True)],
-)
-def test_clipping_equals_one_process_if_the_ranks_use_other_rows(
-    ranks, address, name, kind, foreach
-):
-    results = ranks.run(2, with_clipping, kind, address, name, foreach)
-    expected = one_process(list(map(disjoint, STEPS)), after_backward=clip)
-    assert_all_equal(results, expected)
-
-
-class Traffic(TorchDispatchMode):
-    """Counts the values that this rank gives to collectives."""
-
-    count = 0
-
-    def __torch_dispatch__(self, func, types, args=(), kwargs=None):
-        if "c10d" in func.namespace:
-            leaves = torch.utils._pytree.tree_leaves(args)
-            self.count += sum(x.numel() for x in leaves if torch.is_tensor(x))
-        return func(*args, **kwargs or {})
-
-
-def count_traffic(address, name):
-    with Stack("ddp", address, name) as run, pytest.warns(match="one number"):
-        counts = []
-        for ids in STEPS[0], STEPS[0][:1], torch.cat(STEPS):
-            reduce = mock.patch.object(
-                CpuGroup, "reduce", autospec=True, side_effect=CpuGroup.reduce
-            )
-            with Traffic() as traffic, reduce as own:
-                run.optimizer.zero_grad()
-                run.backward(ids)
-                clip(run.model)
-                run.optimizer.step()
-            sent = sum(len(x.args[1]) for x in own.call_args_list)
-            counts.append(traffic.count + sent)
-        return counts[-1], sum(p.numel() for p in run.model.parameters())
-
-
-def test_no_table_gradient_passes_between_ranks(ranks, address, name):
-    """They exchange the dense gradients, one norm and two ballots."""
-    for count, parameters in ranks.run(2, count_traffic, address, name):
-        assert count == parameters - ROWS * 4 + 1 + 2 * 8
-
-
 def prefetch_on_sharers(address, name):
     with Stack("tp", address, name) as run:
         optimizer, calls = run.optimizer, []
@@ -318,11 +239,10 @@ def in_wrong_order(address, name):
                 run.step()
         with refused("already holds"), start(model := Net()):
             DistributedDataParallel(nn.Sequential(model))(None)
-        with pytest.warns(match="layers diverge"), start(model := Net()) as run:
+        diverges = pytest.raises(paramo.InvalidArgument, match="would diverge")
+        with diverges, start(model := Net()) as run:
             loss_of(model(ids=STEPS[run.rank])).backward()
             run.step()
-            for parameter in model.body.parameters(), model.head.parameters():
-                nn.utils.vector_to_parameters(torch.zeros(99), parameter)
         with pytest.raises(paramo.InvalidArgument, match="values of run="):
             start(Net(), run=f"day {distributed.get_rank()}")
     with (
@@ -345,9 +265,13 @@ def slip(address, name):
         nn.init.constant_(run.model.items.weight, 1 + distributed.get_rank())
         assert (run.model.items(STEPS[0]) == 1).all()
         run.backward(STEPS[0])
-        with pytest.warns(match="clamps its own gradient"):
-            nn.utils.clip_grad_value_(run.model.parameters(), 0.1)
-        with pytest.raises(paramo.InvalidArgument, match="optimizers="):
+        for grad in (
+            run.model.items.weight.grad,
+            run.model.items.weight.grad.data,
+        ):
+            with pytest.raises(paramo.InvalidArgument, match="clip_grad_value"):
+                grad.clamp_(-0.1, 0.1)
+        with pytest.raises(paramo.InvalidArgument, match="another optimizer"):
             torch.optim.Adagrad(run.model.parameters()).step()
 
 

@@ -1,45 +1,42 @@
 """Lets PyTorch's clipping and scaling handle a table beside sharded layers.
 
-Each rank has only its own gradient of a table. If it clipped by that norm, the
-ranks would scale their dense gradients differently, and their layers diverge.
+Each rank has only its own gradient of a table. The norm and the clamping must
+apply to the mean gradient instead, as they do for the dense layers.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
-import math
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
 from torch import Tensor
-from torch.nn.utils import clip_grad
 
 from paramo.torch import assumptions, callers, private
+from paramo.torch.external.mean_rows import MeanRows
+from paramo.torch.external.ranks import Group
 from paramo.torch.external.team import RankTeam
-from paramo.torch.messages import warn
+from paramo.torch.messages import invalid
 from paramo.torch.step import clipping
-from paramo.torch.table import gradient
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import foreach, sharded, transfer
 from paramo.torch.tensor.sparse_rows import SparseRows
 from paramo.torch.tensor.virtual import Virtual
 
-_DIFFERENCE = (
-    "clipping computes a table's norm from one number per rank, as if no two "
-    "ranks used the same row, so the norm can differ from that of one process"
-)
-_CLAMPED = (
-    "each worker clamps its own gradient of a table, before the servers "
-    "average them, so the result can differ from that of one process"
-)
-
 
 class SharedGradient(Virtual):
-    """The `grad` of a table. `shared_norm` takes the order of the norm."""
+    """The `grad` of the table `rows`, or a view of that gradient."""
 
-    shared_norm: Callable[[float], float]
-    is_partial: bool  # other workers have the rest of the gradient
+    rows: Rows
+    owner: Clipping
+
+    @staticmethod
+    def mark(grad: Any, rows: Rows, owner: Clipping) -> None:
+        if type(grad) is Virtual:
+            vars(grad).update(rows=rows, owner=owner)
+            grad.__class__ = SharedGradient
 
     @classmethod
     def __torch_function__(
@@ -47,41 +44,73 @@ class SharedGradient(Virtual):
     ) -> Any:
         name = getattr(func, "__name__", "")
         kwargs = kwargs or {}
-        with private.without_functions():
-            if name in assumptions.NORMS:
-                if callers.clips_gradients():
-                    return _norms(*args[:2], **kwargs)
+        with private.without_functions(), contextlib.ExitStack() as stack:
+            if name in assumptions.NORMS and callers.clips_gradients():
+                return _norms(*args[:2], **kwargs)
             if "clamp" in name or "clip" in name:
-                leaves = private.tree_leaves(args)
-                shared = (x for x in leaves if isinstance(x, SharedGradient))
-                grads = (x for x in shared if x.is_partial)
-                if next(grads, None) is not None:
-                    warn(_CLAMPED)
-            if "_foreach_" in name and isinstance(args[0], list | tuple):
+                leaves = private.tree_leaves((args, kwargs))
+                grads = [x for x in leaves if isinstance(x, SharedGradient)]
+                grads[0].owner.hold_means([x.rows for x in grads], stack)
+            if "_foreach_" in name and _is_list(args[0]):
                 if name.endswith("_") and not any(map(_is_list, args[1:])):
                     return _apply_apart(func, args, kwargs)
-            return func(*map(_plain_scalar, args), **kwargs)
+            result = func(*map(_plain_scalar, args), **kwargs)
+            if args and isinstance(first := args[0], SharedGradient):
+                if getattr(result, "source", None) is first.source:
+                    cls.mark(result, first.rows, first.owner)  # as for `data`
+            return result
 
 
-class Norms:
-    """Exchanges one number per table, once in each clipping call."""
+class Clipping:
+    """Makes each `grad` of these tables a `SharedGradient`, until `close`."""
 
     def __init__(self, team: RankTeam, tables: Iterable[Rows]) -> None:
         self._team = team
-        self._tables = sorted(tables, key=lambda rows: rows.spec.declared)
+        self._tables = list(tables)
+        self._is_exact = True
         if team.ranks.size > 1:
             assumptions.check_clipping()
         private.allow_foreach(SharedGradient)
-        self._unused: dict[tuple[Rows, float], float] = {}
         for rows in self._tables:
             rows.gradient.handle.on_read = functools.partial(self._show, rows)
-
-    def forget(self) -> None:
-        self._unused.clear()
 
     def close(self) -> None:
         for rows in self._tables:
             rows.gradient.handle.on_read = None
+
+    @contextlib.contextmanager
+    def approximating(self) -> Iterator[None]:
+        """In this block, the ranks exchange only one number for each norm."""
+        self._is_exact = False
+        try:
+            yield
+        finally:
+            self._is_exact = True
+
+    def norms(self, tables: Sequence[Rows], order: float) -> list[float]:
+        """Returns the norm of each table's mean gradient."""
+        clipping.check_order(order)
+        found: dict[Rows, float] = {}
+        for group, own in self._by_holders(tables):
+            means = MeanRows(self._team, group, own, self._is_exact)
+            found.update(zip(own, means.norms(order), strict=True))
+        return [found[x] for x in tables]
+
+    def hold_means(
+        self, tables: Sequence[Rows], stack: contextlib.ExitStack
+    ) -> None:
+        """Gives the gradients their mean values, until `stack` is closed."""
+        for group, own in self._by_holders(tables):
+            if len(group) == len(self._team.layout.sharers):
+                continue
+            # Another loop would leave out the ranks without a gradient.
+            if not callers.clips_gradients():
+                raise invalid(
+                    "this rank would clamp its own gradient of a table, which "
+                    "is not the mean gradient of the workers",
+                    "call torch.nn.utils.clip_grad_value_ on all ranks",
+                )
+            stack.enter_context(MeanRows(self._team, group, own).in_place())
 
     def _show(self, rows: Rows, grad: Any) -> Any:
         """A rank that has not used a table must still join the exchange."""
@@ -90,37 +119,22 @@ class Norms:
             keys = torch.empty(0, dtype=torch.int64, device="cpu")
             values = torch.empty(0, rows.dim, device=weight.device)
             grad = SparseRows(rows.count, keys, values).tensor()
-        if type(grad) is Virtual:
-            vars(grad)["shared_norm"] = functools.partial(self._norm, rows)
-            vars(grad)["is_partial"] = self._team.size > 1
-            grad.__class__ = SharedGradient
+        SharedGradient.mark(grad, rows, self)
         return grad
 
-    def _norm(self, rows: Rows, order: float) -> float:
-        if (rows, order) not in self._unused:
-            self._exchange(rows, order)
-        return self._unused.pop((rows, order))
-
-    def _exchange(self, asked: Rows, order: float) -> None:
-        team = self._team
+    def _by_holders(
+        self, tables: Sequence[Rows]
+    ) -> list[tuple[Group, list[Rows]]]:
+        """Groups the tables in an order that is the same on all ranks."""
         layout = self._team.layout
-        holders = {
-            x: layout.holders.get(x.spec.declared, layout.stage)
-            for x in self._tables
-        }
-        tables = [x for x in self._tables if holders[x] == holders[asked]]
-        is_shared = len(holders[asked]) > len(layout.sharers)
-        call = callers.arguments_of(clip_grad.__name__, "clip_grad_norm_")
-        if is_shared and call.get("max_norm") != math.inf:  # inf only measures
-            warn(_DIFFERENCE)
-        power = 1.0 if order == math.inf else order
-        clipping.check_order(order)
-        found = gradient.get_all([x.gradient for x in tables])
-        norms = iter(foreach.read_norms([x[1] for x in found if x], order))
-        own = [next(norms) ** power * layout.pushes if x else 0 for x in found]
-        totals = team.ranks.reduce(own, order != math.inf, holders[asked])
-        for rows, total in zip(tables, totals, strict=True):
-            self._unused[rows, order] = total ** (1 / power) / team.size
+        groups: dict[Group, list[Rows]] = {}
+        for rows in dict.fromkeys(tables):
+            holders = layout.holders.get(rows.spec.declared, layout.stage)
+            groups.setdefault(holders, []).append(rows)
+        return [
+            (group, sorted(groups[group], key=lambda x: x.spec.declared))
+            for group in sorted(groups)
+        ]
 
 
 def _norms(
@@ -133,7 +147,7 @@ def _norms(
     def of_one_kind(alike: list[Any]) -> Any:
         if not isinstance(first := alike[0], SharedGradient):
             return private.foreach_norm(alike, ord, dtype=dtype)
-        norms = [x.shared_norm(float(ord)) for x in alike]
+        norms = first.owner.norms([x.rows for x in alike], float(ord))
         host = torch.tensor(norms, dtype=dtype or first.dtype, device="cpu")
         return transfer.upload_all([host], first.device)[0].unbind()
 

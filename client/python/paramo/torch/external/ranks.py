@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from torch import distributed
+from torch import Tensor, distributed
 
 from paramo.cluster import Cluster
 from paramo.errors import Aborted, ParamoError
@@ -100,13 +100,21 @@ class Ranks:
         with self._waiting():
             return self._groups[group].reduce(values, is_sum)
 
-    def gather(self, value: T) -> list[T]:
-        """Returns the values of all ranks, which must be on the CPU."""
-        if self.size == 1:
+    def sum(self, tensor: Tensor, group: Group) -> Tensor:
+        """Takes a contiguous CPU tensor of the same shape on all ranks."""
+        if len(group) == 1:
+            return tensor
+        with self._waiting():
+            return self._groups[group].sum(tensor)
+
+    def gather(self, value: T, group: Group | None = None) -> list[T]:
+        """Returns the values of the group's ranks, which must be on the CPU."""
+        if self._count(group) == 1:
             return [value]
         with self._waiting():
-            values = self._groups[None].gather(value)
-        self._link.note_barrier()
+            values = self._groups[group].gather(value)
+        if group is None:
+            self._link.note_barrier()
         return values
 
     def broadcast(self, value: T, source: int, group: Group | None) -> T:

@@ -140,19 +140,22 @@ class Update:
                         f"or {MESH_HINT}",
                     )
                 if not all(_is_close(norms[x], norms[first]) for x in others):
-                    warn(
+                    raise invalid(
                         f"ranks {[first, *others]} share a batch, but have "
-                        "different table gradients; only the first one's count"
+                        "different table gradients",
+                        "give them the same random seed and replicate the "
+                        f"tables' outputs, or {MESH_HINT}",
                     )
         same_place = (
             [x for x in worker if x in layout.stage][0]
             for worker in layout.workers
         )
         if len({dense[x] for x in same_place}) > 1:
-            warn(
+            raise invalid(
                 "the ranks have different dense gradients, so their layers "
-                "diverge. Wrap them in DistributedDataParallel or fully_shard. "
-                f"If some ranks share a batch, {MESH_HINT}"
+                "would diverge",
+                "wrap them in DistributedDataParallel or fully_shard. If some "
+                f"ranks share a batch, {MESH_HINT}",
             )
 
 
