@@ -16,6 +16,7 @@ from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, NotFound, ParamoError
 from paramo.internal import Link
 from paramo.job import _is_failure
+from paramo.torch.messages import notice_after
 from paramo.torch.model.store import ATTEMPT, ModelStore
 from paramo.torch.run import launch, process
 from paramo.torch.run.ending import OUTAGES
@@ -24,6 +25,8 @@ from paramo.torch.run.state import RunState
 from paramo.torch.team import Team
 
 _CLOSE_SECONDS = 1800.0  # for the peers to close their last run too
+_PATIENCE_SECONDS = 30.0
+_WAITING = "waiting until the other workers of job {!r} have closed their run"
 
 # The models that a thread has started, and whether it has closed the last run.
 _has_closed: dict[object, bool] = {}
@@ -52,7 +55,7 @@ class Attempt:
         self.has_failed = self._found.get("end") == "failed"
         self.has_failed &= not self._may_restart
 
-    def end_last_job(self, resets: bool) -> None:
+    def end_last_job(self, existing: str | None) -> None:
         """Lets the workers of a new run meet in a new job. Only there do they
         start together, and wait for a reset."""
         member = self._link.member
@@ -61,8 +64,12 @@ class Attempt:
         job = member.job.name if member else self._state.listing.name
         sessions = self._found.get("sessions") or None
         if sessions and self._follows_close:
-            self._link.await_leases(job, _CLOSE_SECONDS, sessions)
-        if resets and self.has_failed:
+            # A worker that resumes may also be meant to join training peers.
+            resumes = existing in ("resume", "adapt")
+            with notice_after(_PATIENCE_SECONDS, _WAITING.format(job)):
+                seconds = None if resumes else _CLOSE_SECONDS
+                self._link.await_leases(job, seconds, sessions)
+        if existing == "reset" and self.has_failed:
             self._link.await_leases(job, among=sessions)
             with contextlib.suppress(NotFound, FailedPrecondition):
                 self._state.cluster.delete_job(job)

@@ -73,7 +73,7 @@ class RunRecorder:
         if attempt.has_failed:
             decision.learn(is_rerun=True)
         if self._state.policy.has_tables:
-            attempt.end_last_job(existing == "reset")
+            attempt.end_last_job(existing)
 
     def after_join(self) -> None:
         """Checks the label again. If the peers have just finished the run, this

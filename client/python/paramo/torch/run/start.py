@@ -72,7 +72,9 @@ def begin(
         _resume_own_tables(state, plan, model)
     _protect_other_models(state, plan, team)
     if plan.action is Action.RESET:
-        if not (plan.is_requested or plan.facts.survey.phase or state.label):
+        # A pipeline's later stage finds what the first has just stored.
+        is_meant = plan.is_requested or plan.facts.survey.phase or state.label
+        if not is_meant and (team.is_leader or not team.is_exclusive):
             warn_of_untrained(state.name)
         team.once(lambda: _reset(state, placement, plan))
         placement.reload()
