@@ -25,9 +25,10 @@ from paramo.torch.run.dense_optimizer import DenseOptimizer
 from paramo.torch.run.placement import StepPlacement, average, weighted_mean
 from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, SKIP, Step, Verdict, rejection
-from paramo.torch.step import accelerated
+from paramo.torch.step import accelerated, clipping
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
+from paramo.torch.table import gradient
 from paramo.torch.tensor import samples
 
 
@@ -50,6 +51,7 @@ class Update(StepPlacement):
         self._iteration = team.member.saves.iteration
         self.checks = LoopChecks()
         self.has_batch = True
+        self._has_mean_rows = False  # since the last step
         self._round: tuple[Request, Agenda | None] | None = None  # of `agree`
 
     def watch_optimizers(self, cleanup: contextlib.ExitStack) -> None:
@@ -67,6 +69,12 @@ class Update(StepPlacement):
         backward = self._backward
         job = self._member.job
         self._team.check_open()
+        has_mean = self._has_mean_rows
+        self._has_mean_rows = False
+        if job and self._team.size > 1 and not has_mean:
+            tables = self._state.pipeline.tables
+            if gradient.any_modified(tables.all_gradients()):
+                raise clipping.own_gradient_error()
         if local := self._team.local:
             self.has_batch = local.before_step(member)
             self._iteration.begin()
@@ -194,6 +202,7 @@ class Update(StepPlacement):
         own = weight, pipeline.share() if weight else ({}, [])
         if ranks := self._team.gather(own):
             pipeline.set_mean([x[1] for x in ranks], [x[0] for x in ranks])
+        self._has_mean_rows = True
 
     def _average_again(self, has_gradients: bool) -> Verdict:
         self._backward.reduce()
