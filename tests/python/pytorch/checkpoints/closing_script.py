@@ -12,7 +12,7 @@ from unittest import mock
 import paramo
 import paramo.torch as remote
 import torch
-from paramo.torch.run import originals
+from paramo.torch.run import tracked_set
 from paramo.torch.servers import closing_peers
 from pytorch.fixtures.export_steps import EXPORTS
 from support.waiting import TIMEOUT
@@ -135,9 +135,7 @@ class Script:
         self.remove_norm()
 
     def assign(self):
-        with warnings.catch_warnings():
-            warnings.filterwarnings("ignore", ".* replaces the dense param")
-            self.model.load_state_dict(Net(1).state_dict(), assign=True)
+        self.model.load_state_dict(Net(1).state_dict(), assign=True)
 
     def assign_head(self):
         state = Net(3).head.state_dict()
@@ -232,13 +230,25 @@ def stored(address, name):
             return model.values()
 
 
+@contextlib.contextmanager
+def _recording_refusal(caught):
+    """Lists the error of a worker that has no trained weights left."""
+    try:
+        yield
+    except paramo.FailedPrecondition as error:
+        if "has overwritten" not in error.message:
+            raise
+        caught.append(error)
+
+
 def work(address, name, placement, has_table, scripts, **options):
-    """Plays this rank's script in a `RankPool`, and returns its warnings."""
+    """Plays this rank's script in a `RankPool`, and returns its messages."""
     rank = distributed.get_rank()
     closing_peers.PATIENCE_SECONDS = TIMEOUT
-    copy_bytes = options.pop("copy_bytes", originals.COPY_BYTES_MAX)
-    if placement != "no job":
-        options["workers"] = len(scripts)
+    copy_bytes = options.pop("copy_bytes", tracked_set.COPY_BYTES_MAX)
+    options["workers"] = 1 if placement == "no job" else len(scripts)
+    if placement == "no job":  # a peer may already have trained
+        options["existing"] = "resume"
     if placement != "replicate":
         options["tables"] = ["words"] * has_table
     variables = {"RANK": str(rank), "WORLD_SIZE": str(len(scripts))}
@@ -246,9 +256,10 @@ def work(address, name, placement, has_table, scripts, **options):
     plain = torch.optim.SGD(model.parameters(), 0.1)
     with (
         mock.patch.dict(os.environ, variables),
-        mock.patch.object(originals, "COPY_BYTES_MAX", copy_bytes),
+        mock.patch.object(tracked_set, "COPY_BYTES_MAX", copy_bytes),
         warnings.catch_warnings(record=True) as caught,
         contextlib.suppress(ZeroDivisionError, SystemExit),
+        _recording_refusal(caught),
         paramo.connect(address) as cluster,
     ):
         warnings.simplefilter("always")

@@ -209,10 +209,22 @@ def test_conflicting_loads_with_tables_warn_of_a_mixture(play):
 def test_an_exception_keeps_the_last_save_if_a_write_has_replaced_the_step(
     play, setting
 ):
-    values, [told] = play(setting, "step checkpoint step step write_data fail")
+    script = "step checkpoint step step write_data fail"
+    values, [told] = play(setting, script, copy_bytes=0)
     assert any("step 3 was not saved" in x for x in told)
     saved = expected("step")["head.weight"]
     torch.testing.assert_close(values["head.weight"], saved)
+
+
+@covering(setting=SYNCHRONOUS[2:-1], change=["write_data", "load_head"])
+def test_an_exception_saves_the_step_from_before_a_change(
+    play, setting, change
+):
+    """A load first copies what it replaces, however large the model is."""
+    options = {"copy_bytes": 0} if change == "load_head" else {}
+    values, told = play(setting, f"{TRAIN} {change} fail", **options)
+    assert_told(told, "ends without close()")
+    assert_holds(values, TRAIN)
 
 
 @covering(setting=SYNCHRONOUS[:-1], change=["load_and_undo", "write_and_undo"])
@@ -284,7 +296,8 @@ def test_a_worker_without_a_step_stores_no_load(cluster, address, name, capsys):
     trained(cluster, name, tables=[]).close()
     model = Net()
     plain = torch.optim.SGD(model.parameters(), 0.1)
-    with remote.distribute(model, plain, cluster, name=name, tables=[]):
+    options = {"name": name, "tables": [], "existing": "resume"}
+    with remote.distribute(model, plain, cluster, **options):
         model.load_state_dict(Net(1).state_dict())
     assert "does not store the weights" in capsys.readouterr().err
     assert_holds(stored(address, name), TRAIN)

@@ -17,6 +17,7 @@ from pytorch.fixtures.export_steps import EXPORTS  # noqa: E402
 young_clusters, address, cluster = young_cluster.FIXTURES
 
 TRAIN = "step step step"
+LEFT_OUT = "the cluster keeps the trained weights, and not the module's "
 HAS_EXTERNAL = torch.__version__ >= "2.5"
 # A placement, and whether the model has a table.
 SERVERS = [("no job", True), ("bsp", False)]
@@ -49,8 +50,14 @@ def assert_holds(values, actions):
     torch.testing.assert_close(values, expected(actions), rtol=2e-5, atol=2e-6)
 
 
-def assert_told(told, text):
-    assert [text in x for x in told] == [True], told
+def assert_told(told, *texts):
+    assert len(told) == len(texts), told
+    assert all(text in x for text, x in zip(texts, told, strict=True)), told
+
+
+def assert_left_out(told, name):
+    assert_told(told, LEFT_OUT)
+    assert f" {name}" in told[0]
 
 
 @covering(
@@ -62,7 +69,7 @@ def test_an_export_leaves_the_trained_weights(play, setting, export, ending):
     if setting[0] == "external" and ending == "fail":  # which saves nothing
         ending = "close"
     values, told = play(setting, f"{TRAIN} {export} {ending}")
-    assert not told
+    assert_told(told, LEFT_OUT)
     assert_holds(values, TRAIN)
 
 
@@ -72,23 +79,15 @@ def test_an_export_leaves_the_trained_weights(play, setting, export, ending):
 )
 def test_an_export_by_hand_leaves_the_trained_weights(play, setting, export):
     values, told = play(setting, f"{TRAIN} {export}")
-    assert not told
+    assert_told(told, LEFT_OUT)
     assert_holds(values, TRAIN)
-
-
-@pytest.mark.parametrize("setting", SETTINGS[::2], ids=str)
-def test_pruning_is_an_export_after_an_earlier_write_too(play, setting):
-    script = f"step replace_data {TRAIN}"
-    values, told = play(setting, f"{script} prune_for_good")
-    assert not told
-    assert_holds(values, script)
 
 
 @covering(setting=SETTINGS[1:], exporter=[0, 1])
 def test_the_export_of_one_worker_is_no_conflict(play, setting, exporter):
     scripts = [f"{TRAIN} {'fuse cast' * (x == exporter)}" for x in range(2)]
     values, told = play(setting, *scripts)
-    assert not told
+    assert_told(told, LEFT_OUT)
     assert_holds(values, TRAIN)
 
 
@@ -98,24 +97,22 @@ def test_the_export_of_one_worker_is_no_conflict(play, setting, exporter):
 )
 def test_a_change_beside_an_export_keeps_its_precision(play, setting, script):
     values, told = play(setting, f"{TRAIN} {script}")
-    assert not told
+    assert_told(told, LEFT_OUT)
     changes = " ".join(x for x in script.split() if x not in EXPORTS)
     assert_holds(values, f"{TRAIN} {changes}")
 
 
-@covering(setting=SETTINGS[:4], export=["cast", "cast_and_back"])
-def test_an_exception_keeps_the_step_before_an_export_and_a_load(
-    play, setting, export
-):
-    values, told = play(setting, f"{TRAIN} {export} load_head fail")
-    assert_told(told, "ends without close()")
+@pytest.mark.parametrize("setting", SETTINGS[:4], ids=str)
+def test_an_exception_keeps_the_step_before_an_export_and_a_load(play, setting):
+    values, told = play(setting, f"{TRAIN} cast load_head fail")
+    assert_told(told, LEFT_OUT, "ends without close()")
     assert_holds(values, TRAIN)
 
 
 @covering(setting=SETTINGS, script=["cast shrink", "replace_data remove_norm"])
 def test_a_write_to_an_export_is_named_and_left_out(play, setting, script):
     values, told = play(setting, f"{TRAIN} {script}")
-    assert_told(told, "both written and exported body.weight after")
+    assert_left_out(told, "body.weight")
     assert_holds(values, TRAIN)
 
 
@@ -126,15 +123,14 @@ FUSIONS = ["fuse_in_place", "shrink remove_norm", "merge_frozen remove_norm"]
 def test_fusing_in_place_is_left_out_and_named(play, setting, fusion, then):
     values, told = play(setting, f"{TRAIN} {fusion} {then}")
     name = "frozen" if "frozen" in fusion else "body.weight"
-    assert_told(told, f"has written {name} in place")
-    assert_told(told, "keeps the trained values")
+    assert_left_out(told, name)
     assert_holds(values, TRAIN)
 
 
 @covering(setting=SETTINGS, load=["load", "load_head", "assign"])
 def test_fusing_in_place_keeps_an_earlier_load(play, setting, load):
     values, told = play(setting, f"{TRAIN} {load} fuse_in_place")
-    assert_told(told, "has written body.weight in place")
+    assert_left_out(told, "body.weight")
     assert_holds(values, f"{TRAIN} {load}")
 
 
@@ -148,7 +144,7 @@ def test_an_exception_keeps_the_step_before_fusing(play, setting, fusion):
 def test_a_fused_model_without_a_copy_is_not_stored(play, setting, fusion):
     script = f"step checkpoint {TRAIN} {fusion}"
     values, told = play(setting, script, copy_bytes=0)
-    assert sum("does not store the dense layers" in x for x in told) == 1
+    assert_told(told, "cannot store the dense layers of step 4")
     saved = expected("step")
     for key in "body.weight", "frozen", "norm.running_var", "head.weight":
         torch.testing.assert_close(values[key], saved[key])
@@ -160,37 +156,21 @@ def test_a_peer_stores_what_one_worker_has_fused(
 ):
     scripts = [f"{TRAIN} {'fuse_in_place' * (x == fuser)}" for x in range(2)]
     values, told = play(setting, *scripts, copy_bytes=copy_bytes)
-    assert_told(told, "has written body.weight in place")
+    assert_told(told, LEFT_OUT if copy_bytes else "has overwritten body.weight")
     assert_holds(values, TRAIN)
-
-
-@pytest.mark.parametrize("setting", SETTINGS, ids=str)
-def test_a_usual_write_before_an_export_is_no_fusing(play, setting):
-    loop = "step shrink " * 3
-    values, told = play(setting, f"{loop} quantize")
-    assert not told
-    assert_holds(values, loop)
 
 
 @covering(setting=SETTINGS, load=["assign", "assign_head"], then=["", "cast"])
 def test_a_load_that_assigns_is_stored(play, setting, load, then):
     values, told = play(setting, f"{TRAIN} {load} {then}")
-    assert not told
+    assert_told(told, *[LEFT_OUT] * bool(then))
     assert_holds(values, f"{TRAIN} {load}")
-
-
-@pytest.mark.parametrize("setting", SETTINGS[:4], ids=str)
-def test_a_step_makes_an_export_a_part_of_training(play, setting):
-    script = f"{TRAIN} cast_and_back prune_for_good checkpoint step"
-    values, told = play(setting, script)
-    assert not told
-    torch.testing.assert_close(values, expected(script), rtol=2e-3, atol=1e-4)
 
 
 @pytest.mark.parametrize("setting", SETTINGS[:4], ids=str)
 def test_a_masked_layer_trains_and_saves(play, setting):
     values, told = play(setting, f"step mask {TRAIN}", checkpoint_steps=1)
-    assert not told
+    assert_told(told, LEFT_OUT)
     plain = expected(f"step mask {TRAIN}")
     plain["body.weight"] = plain.pop("body.weight_orig")
     del plain["body.weight_mask"]
@@ -201,7 +181,7 @@ def test_the_last_outer_step_takes_the_trained_weights(play):
     setting = "replicate", False
     options = {"local_steps": 4, "outer": outer_step_of_one}
     values, told = play(setting, f"{TRAIN} cast", **options)
-    assert not told
+    assert_told(told, LEFT_OUT)
     assert_holds(values, TRAIN)
 
 
@@ -216,15 +196,19 @@ def train_shards_and_cast(address, name):
     fully_shard(model.body)
     fully_shard(model.head)
     with paramo.connect(address) as cluster:
-        start(cluster, name, model, dense="external").play(
-            f"{TRAIN} cast close"
-        )
+        script = start(cluster, name, model, dense="external")
+        with warns_of_export():
+            script.play(f"{TRAIN} cast close")
 
 
 @pytest.mark.skipif(torch.__version__ < "2.9", reason="FSDP2 over Gloo")
 def test_a_cast_of_sharded_layers_is_an_export(ranks, address, name):
     ranks.run(1, train_shards_and_cast, address, name)
     assert_holds(stored(address, name), TRAIN)
+
+
+def warns_of_export():
+    return pytest.warns(remote.DifferenceWarning, match=LEFT_OUT)
 
 
 def start(cluster, name, model=None, **options):
@@ -244,7 +228,8 @@ def test_a_save_leaves_the_export_in_the_module(cluster, name, dense, export):
     script = start(cluster, name, dense=dense).play(f"{TRAIN} {export}")
     model = script.model
     before = parts(), copy.deepcopy(model.norm.state_dict())
-    script.play("checkpoint close")
+    with warns_of_export():
+        script.play("checkpoint close")
     assert parts() == before[0]
     torch.testing.assert_close(
         model.norm.state_dict(), before[1], rtol=0, atol=0
@@ -252,25 +237,16 @@ def test_a_save_leaves_the_export_in_the_module(cluster, name, dense, export):
 
 
 @pytest.mark.parametrize("dense", ["servers", "allreduce"])
-def test_a_version_has_the_trained_weights(cluster, name, tmp_path, dense):
-    script = start(cluster, name, dense=dense).play(f"{TRAIN} fuse cast")
-    with script.optimizer as optimizer:
-        version = optimizer.publish(tmp_path).result()
-    with remote.attach(model := Net(9), name, version=version, store=tmp_path):
-        assert_holds(model.values(), TRAIN)
-
-
-@pytest.mark.parametrize("dense", ["servers", "allreduce"])
 def test_a_run_resumes_from_a_load_into_a_cast_model(cluster, name, dense):
     script = start(cluster, name, dense=dense, run="a")
     with (
-        pytest.warns(
-            remote.DifferenceWarning, match="weights that were loaded"
-        ),
+        pytest.warns(remote.DifferenceWarning) as caught,
         pytest.raises(ZeroDivisionError),
         script.optimizer,
     ):
         script.play(f"{TRAIN} cast load fail")
+    told = [str(x.message) for x in caught]
+    assert_told(told, LEFT_OUT, "weights that were loaded")
     script = start(cluster, name, dense=dense, run="a").play("step close")
     assert_holds(script.model.values(), "load step")
 
@@ -312,14 +288,16 @@ def scripted():
 def test_a_cast_rounds_no_stored_buffer(cluster, address, name, dense, build):
     script = start(cluster, name, build(), dense=dense).play(TRAIN)
     trained = script.model.values()
-    script.play("cast close")
+    with warns_of_export():
+        script.play("cast close")
     torch.testing.assert_close(stored(address, name), trained, rtol=0, atol=0)
 
 
 def test_a_process_that_only_exports_changes_nothing(cluster, address, name):
     start(cluster, name, dense="allreduce").play(f"{TRAIN} close")
     remote.continue_run(name, cluster)
-    start(cluster, name, Net(9), dense="allreduce").play("cast close")
+    with warns_of_export():
+        start(cluster, name, Net(9), dense="allreduce").play("cast close")
     assert_holds(stored(address, name), TRAIN)
 
 
@@ -331,7 +309,8 @@ def test_an_optimizer_without_a_model_ignores_a_cast(cluster, name):
 
     script = Script(model := Net(), wrap(model)).play(TRAIN)
     trained = copy.deepcopy(model.dense())
-    script.play("cast close")
+    with warns_of_export():
+        script.play("cast close")
     wrap(model := Net(9)).close()
     torch.testing.assert_close(model.dense(), trained, rtol=0, atol=0)
 
@@ -341,15 +320,15 @@ def test_a_start_names_the_layers_that_the_cluster_lacks(
     cluster, name, capsys, dense
 ):
     smaller = Net()
-    smaller.norm = torch.nn.Identity()
+    smaller.norm = torch.nn.BatchNorm1d(3, track_running_stats=False)
     start(cluster, name, smaller, dense=dense).play(f"{TRAIN} close")
     capsys.readouterr()
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "the cluster already has weights")
-        start(cluster, name, dense=dense).play("step close")
+        start(cluster, name, dense=dense, existing="resume").play("step close")
     notice = capsys.readouterr().err
     assert "weights: partly from the cluster" in notice
-    assert "the cluster lacks norm.weight, norm.bias, norm.running" in notice
+    assert "the cluster lacks norm.running_mean, norm.running_var" in notice
 
 
 @covering(

@@ -168,17 +168,12 @@ def kill(monkeypatch, tmp_path):
 @pytest.mark.filterwarnings("ignore:the dense layers of .* resume from")
 @pytest.mark.filterwarnings("ignore:.*took no step")
 @pytest.mark.parametrize("placement", ON_WORKERS)
-@pytest.mark.parametrize("keeps_host", [False, True])
-def test_a_restart_commits_a_small_replica(
-    start, kill, client, name, keeps_host
-):
+def test_a_restart_takes_the_last_committed_replica(start, kill):
     """The save of step 2 begins in step 3, after the scheduler's update."""
     run = start("monday", checkpoint_steps=2).train(DATA[:3])
-    files = kill(run, keeps_host)
+    assert not any(kill(run, keeps_host=True).iterdir())
     with start("monday", seed=1).optimizer as optimizer:
-        assert optimizer.steps == 2 * keeps_host and not any(files.iterdir())
-        if keeps_host:
-            assert saved_step(client, name) == 2
+        assert optimizer.steps == 0
 
 
 @pytest.mark.parametrize("placement", ["job"])

@@ -46,7 +46,10 @@ def expected(kind, runs=1):
 def check_served(kind, name, *source, runs=1, **options):
     model = released_models.build(kind, 1)[0]
     attach(model, name, *source, **options)
-    torch.testing.assert_close(model.state_dict(), expected(kind, runs))
+    # The replicas of a version cannot list their rows for `state_dict`.
+    found = model[1:].state_dict()
+    found["0.weight"] = model[0](torch.arange(5)).detach()
+    torch.testing.assert_close(found, expected(kind, runs))
 
 
 def check_trains_on(cluster, kind, prefix=""):

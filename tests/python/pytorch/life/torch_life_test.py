@@ -49,6 +49,7 @@ EXPECTED_WARNINGS = pytest.mark.filterwarnings(
     "ignore:running statistics differ between workers",
     "ignore:run .* took no step, so it stays unfinished",
     "ignore:.* holds a NaN",
+    "ignore:the cluster keeps the trained weights",
     "ignore:.* now has its own table",
 )
 
@@ -619,16 +620,10 @@ def test_admission_and_expiry_keep_the_models_scale(client, name):
         model = nn.Embedding(1000, 8)
         nn.init.normal_(model.weight, std=0.01)
         options = {"admit_after": 2, "expire_after": 3600 if seed < 2 else 1}
+        options["init"] = paramo.Normal(0.01)
         plain = optim.SGD(model.parameters(), 1)
-        with pytest.warns(DifferenceWarning, match="admit_after.*Normal.0.0"):
-            return model, distribute(
-                model,
-                plain,
-                client,
-                name=name,
-                existing=existing,
-                table_options=options,
-            )
+        given = {"name": name, "existing": existing, "table_options": options}
+        return model, distribute(model, plain, client, **given)
 
     def push(model, optimizer):
         optimizer.zero_grad()
@@ -661,7 +656,7 @@ def test_replicate_does_not_replace_a_model_of_another_placement(client, name):
     first = day(client, name, Shop())[1]
     model = Shop(1)
     with pytest.raises(paramo.InvalidArgument, match='dense="servers"'):
-        replicate(model, adagrad(model), client, name=name)
+        replicate(model, adagrad(model), client, name=name, existing="resume")
     with replicate(model, adagrad(model), client, name=name, existing="adapt"):
         torch.testing.assert_close(state(model), first)
     torch.testing.assert_close(served(client, name), first)

@@ -11,7 +11,7 @@ from paramo.torch.run.facts import Kind  # noqa: E402
 from paramo.torch.run.save_facts import (  # noqa: E402
     Change,
     Changes,
-    Export,
+    LeftOut,
     Obstacle,
     Outcome,
     Peers,
@@ -28,14 +28,7 @@ from paramo.torch.run.save_plan import (  # noqa: E402
 GROUPS = Kind.HYBRID, Kind.REPLICATE
 REFUSAL = paramo.FailedPrecondition("the state holds a NaN")
 WRITTEN = ("written",)
-FUSED = Export(has_removed_layers=True)
-EXPORTS = [
-    Export(),
-    FUSED,
-    FUSED._replace(merged=("merged",)),
-    FUSED._replace(unfused=WRITTEN),
-    Export(rewritten=("rewritten",)),
-]
+LEFT_OUT = [LeftOut(), LeftOut(("cast",)), LeftOut(("fused",), ("fused",))]
 
 
 def all_changes(kind):
@@ -91,14 +84,15 @@ def all_peers(purpose):
 
 
 def all_facts(kind, purpose):
-    for changes, export, life, trouble, peers in itertools.product(
+    for changes, left_out, life, trouble, peers in itertools.product(
         all_changes(kind),
-        EXPORTS,
+        LEFT_OUT,
         all_lives(kind, purpose),
         all_troubles(kind, purpose),
         all_peers(purpose),
     ):
-        given = life | trouble | peers | {"changes": changes, "export": export}
+        given = life | trouble | peers
+        given |= {"changes": changes, "left_out": left_out}
         yield SaveFacts(
             "m", kind, purpose, 5, kind is not Kind.REPLICATE, **given
         )
@@ -130,7 +124,7 @@ def is_healthy(facts):
 def is_plain(facts):
     """Only the changes are special."""
     agrees = facts.outcome.peers is Peers.AGREE
-    return is_healthy(facts) and agrees and facts.export == Export()
+    return is_healthy(facts) and agrees and not facts.left_out.names
 
 
 # What is stored: the Module, the Last step, or nothing. "!" is a warning, and
@@ -149,7 +143,7 @@ RULES = """
     NONE   LEAVE       -   -   L   -
     USUAL  CLOSE       M   M   M   M
     USUAL  CHECKPOINT  M   L   M   M
-    USUAL  PUBLISH     M   L   M   M
+    USUAL  PUBLISH     M   -E  M   M
     USUAL  SNAPSHOT    L   L   L   -
     USUAL  STOP        M   L   L   M
     USUAL  EXIT        M   L   L   -
@@ -212,54 +206,35 @@ def test_a_run_without_changes_says_nothing(plans):
     )
 
 
-def test_an_export_without_a_write_changes_no_plan(plans):
-    def is_same(plan):
-        other = decide_save(plan.facts._replace(export=Export()))
-        said = [(x.warnings, x.notice, bool(x.error)) for x in (plan, other)]
-        return other.content is plan.content and said[0] == said[1]
+def test_a_request_names_what_it_leaves_out(plans):
+    def names_it(plan):
+        said = f"{plan.warnings} {plan.error}"
+        return all(f" {name}" in said for name in plan.facts.left_out.names)
 
     check(
         plans,
-        lambda x: x.export == FUSED and x.changes.kind is not Change.WRITE,
-        is_same,
+        lambda x: (
+            is_healthy(x) and x.purpose is Purpose.CLOSE and x.left_out.names
+        ),
+        names_it,
     )
 
 
-def test_a_request_names_each_written_part_of_an_export(plans):
-    def names(facts):
-        is_write = facts.changes.kind is Change.WRITE and facts.changes.differ
-        export = facts.export
-        is_fused = is_write and export.has_removed_layers
-        is_fused &= facts.kind is Kind.SERVERS
-        own = export.rewritten + export.merged + export.unfused
-        return own + facts.changes.written * is_fused
-
+def test_a_version_lacks_no_part_of_the_module(plans):
     check(
         plans,
-        lambda x: is_healthy(x) and x.purpose in REQUESTS and names(x),
+        lambda x: x.purpose is Purpose.PUBLISH,
         lambda x: (
             x.error
-            or all(f" {name}" in "".join(x.warnings) for name in names(x.facts))
+            or (x.content is Content.MODULE and not x.facts.left_out.names)
         ),
-    )
-
-
-def test_the_servers_never_get_fused_weights(plans):
-    check(
-        plans,
-        lambda x: (
-            x.kind is Kind.SERVERS
-            and x.export.has_removed_layers
-            and x.changes.kind is Change.WRITE
-        ),
-        lambda x: x.content is not Content.MODULE and not x.uploads,
     )
 
 
 def test_no_worker_stores_fused_weights_as_trained_ones(plans):
     check(
         plans,
-        lambda x: x.kind is not Kind.SERVERS and x.export.merged,
+        lambda x: x.kind is not Kind.SERVERS and x.left_out.lost,
         lambda x: not x.stores,
     )
 
@@ -273,10 +248,10 @@ def test_a_usual_write_gives_no_warning(plans):
         )
         has_failed = facts.purpose in (Purpose.ERROR, Purpose.OUTAGE)
         is_usual = facts.changes.kind is Change.USUAL and is_healthy(facts)
-        is_exported = facts.export != Export()
+        is_exported = facts.left_out.names
         return is_usual and not (has_conflict or has_failed or is_exported)
 
-    check(plans, applies, lambda x: not speaks(x))
+    check(plans, applies, lambda x: not (x.warnings or x.notice))
 
 
 def test_no_request_or_ending_drops_a_change_silently(plans):
@@ -366,7 +341,12 @@ def test_no_change_keeps_a_worker_from_a_save_with_its_peers(plans):
     """The peers would wait for ever."""
 
     def takes_part_alike(plan):
-        plain = plan.facts._replace(changes=Changes(), export=Export())
+        plain = plan.facts._replace(changes=Changes(), left_out=LeftOut())
         return plan.takes_part == decide_save(plain).takes_part
 
-    check(plans, lambda x: x.kind is not Kind.SERVERS, takes_part_alike)
+    # A worker learns the outcome only from that save.
+    check(
+        plans,
+        lambda x: x.kind is not Kind.SERVERS and x.outcome.peers is Peers.AGREE,
+        takes_part_alike,
+    )

@@ -98,10 +98,12 @@ def test_what_a_table_cannot_follow_is_reported(cluster, name):
     model = make_model()
     weights = make_model().state_dict()
     plain = torch.optim.SGD(model.parameters(), 0.1)
-    with remote.distribute(model, plain, cluster, name=name):
+    with remote.distribute(model, plain, cluster, name=name) as optimizer:
         model[0].max_norm = None
         for option in ("max_norm", "scale_grad_by_freq"):
             with pytest.raises(paramo.InvalidArgument, match=option):
                 setattr(model[0], option, 1)
-        with pytest.warns(remote.DifferenceWarning, match="only the tables"):
-            model.load_state_dict(weights, assign=True)
+        model.load_state_dict(weights, assign=True)
+        with pytest.raises(paramo.InvalidArgument, match="leave out assign="):
+            train(model, optimizer)
+        model.zero_grad()

@@ -45,9 +45,13 @@ class Tracked:
     def follow(self) -> None:
         """Takes the present tensor and its memory as the trained ones."""
         tensor = self.tensor = self.current()
+        self.version = private.version(tensor) if has_values(tensor) else 0
+        held, key = self.places[self.name]
+        if self.is_bound and key in held and type(held[key]) is nn.Parameter:
+            if has_values(held[key]) and _form(held[key]) == _form(tensor):
+                tensor = held[key]  # the program may have replaced it
         if has_values(tensor):
             self.memory = tensor.data
-            self.version = private.version(tensor)
             if self.copy is not None and _form(self.copy) != _form(tensor):
                 self.copy = None
 
@@ -113,7 +117,10 @@ def has_values(tensor: Any) -> bool:
     if type(tensor) not in (Tensor, nn.Parameter):
         return sharded.is_sharded(tensor) and not tensor.is_meta
     is_special = tensor.is_meta or tensor.is_quantized or tensor.is_nested
-    return tensor.layout == torch.strided and not is_special
+    if is_special or tensor.layout != torch.strided:
+        return False
+    # FSDP frees the memory of a parameter, and leaves its shape.
+    return bool(tensor.untyped_storage().nbytes() or not tensor.numel())
 
 
 def share_memory(first: Any, second: Any) -> bool:

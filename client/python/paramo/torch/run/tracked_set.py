@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import compress
-from operator import attrgetter, ne
+from operator import attrgetter, is_not, ne, or_
 from typing import Any
 
 from torch import Tensor
@@ -14,7 +14,7 @@ from paramo.torch import private
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.statistics import is_large
 from paramo.torch.run.structure import Structure
-from paramo.torch.run.tracked import Place, Tracked, address
+from paramo.torch.run.tracked import Place, Tracked, address, has_values
 from paramo.torch.table.rows import by_handle
 from paramo.torch.tensor import foreach, samples, sharded
 
@@ -55,6 +55,11 @@ class TrackedSet:
 
     def structure(self) -> Structure:
         self.refresh()
+        filled = (x for x in self._all if x.memory is not None)
+        if freed := [x for x in filled if not has_values(x.memory)]:
+            for own in freed:
+                own.memory = None
+            self._arrange()
         module = self._model.module if self._model else None
         types = dict(zip(self._tables, self._table_types, strict=True))
         return Structure(module, self._all, self._tables, types)
@@ -147,6 +152,10 @@ class TrackedSet:
         plain = [x for x in filled if not sharded.is_sharded(x.memory)]
         self._address = Tensor.data_ptr if plain == filled else address
         self._parameters = [x for x in filled if x.is_parameter]
+        places = [x.places[x.name] for x in self._parameters]
+        # A scripted module has no real dicts.
+        self._dicts = [x if isinstance(x, dict) else {} for x, _ in places]
+        self._keys = [key for _, key in places]
         self._rest = set(self._all).difference(self._parameters)
         self._copied: set[Tracked] = set()
         self._sampled: set[Tracked] = set()
@@ -160,7 +169,10 @@ class TrackedSet:
                 self._copied.add(own)
 
     def _moved(self) -> Iterator[Tracked]:
-        listed = self._parameters
-        now = map(self._address, map(_TENSOR, listed))
-        before = map(self._address, map(_MEMORY, listed))
-        return compress(listed, map(ne, now, before))
+        """Yields the parameters that were replaced or have other memory."""
+        tensors = list(map(_TENSOR, self._parameters))
+        held = map(dict.get, self._dicts, self._keys, tensors)
+        before = map(self._address, map(_MEMORY, self._parameters))
+        moved = map(ne, map(self._address, tensors), before)
+        replaced = map(is_not, held, tensors)
+        return compress(self._parameters, map(or_, replaced, moved))
