@@ -67,6 +67,8 @@ class Structure:
             has_values(tensor) and _can_store(tensor.dtype, own.memory.dtype)
         ):
             self.unfit += own.places
+        elif own.is_bound and sharded.is_sharded(tensor):  # a late fully_shard
+            self.unfit += own.places
         elif tensor.shape != own.memory.shape:
             self.changed += own.places
         else:
