@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import itertools
 import threading
@@ -164,7 +165,10 @@ def test_a_finished_run_is_continued_or_reset(start, own, name, hybrid):
     with pytest.raises(paramo.FailedPrecondition, match="continue_run"):
         start(hybrid, **options)
     continue_run(name, own)
-    finish(start(hybrid, seed=5, **options), hybrid, 2)
+    told = pytest.warns(DifferenceWarning, match="continue_run was called")
+    with told if hybrid else contextlib.nullcontext():
+        worker = start(hybrid, seed=5, **options)
+    finish(worker, hybrid, 2)
 
 
 @covering(hybrid=[False, True], late=[False, True])
@@ -217,7 +221,7 @@ def test_an_exception_saves_the_last_whole_step(start, hybrid, place):
                 call()
                 if (step, key) == (4, place):
                     raise KeyboardInterrupt
-    worker = start(hybrid, seed=5)
+    worker = start(hybrid, seed=5, existing="resume")
     assert worker[1].epoch == 0
     assert next(batches := worker[1].batches(range(8))) == saved
     finish(worker, hybrid, saved)
@@ -232,7 +236,7 @@ def test_a_save_is_made_before_the_next_batch(start, hybrid):
             die(worker[1])
         else:
             train(*worker, 0, step + 1)
-    finish(start(hybrid, seed=5), hybrid, 3)
+    finish(start(hybrid, seed=5, existing="resume"), hybrid, 3)
 
 
 def test_without_a_scheduler_the_step_saves(own, name):
@@ -241,7 +245,7 @@ def test_without_a_scheduler_the_step_saves(own, name):
         inner = torch.optim.SGD(model.parameters(), 0.1)
         return model, replicate(model, inner, own, name=name, **options)
 
-    options = {"checkpoint_steps": 1, "lease": 60}
+    options = {"checkpoint_steps": 1, "lease": 60, "existing": "resume"}
     model, optimizer = run()
     model.bias.sum().backward()
     optimizer.step()

@@ -171,7 +171,7 @@ def test_powersgd_resumes_with_fewer_workers(address, own, name, stop):
 
     in_threads(address, 2, work)
     for end in (4, 6, 8):  # the first start takes no step, and loses nothing
-        model, optimizer = powersgd(own, name)
+        model, optimizer = powersgd(own, name, existing="resume")
         train_wide(model, optimizer, [0, 1], end)
         optimizer.leave()
     assert_matches([model.state_dict()], expected)
@@ -204,6 +204,7 @@ def test_local_steps_save_on_leaving(own, name, stop):
     def run(name, seed, end):
         model = Net(seed)
         options = {"local_steps": 3, "checkpoint_steps": 100, "name": name}
+        options["existing"] = "resume"
         optimizer, scheduler = wrap(model, own, False, **options)
         began_at = optimizer.steps
         train(model, optimizer, scheduler, 0, end)
@@ -235,7 +236,7 @@ def test_local_steps_begin_at_the_weights_that_replace_the_initial_ones(
     if source == "earlier run":
         with start(trained, "first") as optimizer:
             step(trained, optimizer)
-    with start(model, "second", local_steps=1) as optimizer:
+    with start(model, "second", local_steps=1, existing="resume") as optimizer:
         if source == "load":
             model.load_state_dict(trained.state_dict())
         step(model, optimizer)

@@ -90,7 +90,7 @@ def test_a_silent_worker_cannot_save_over_its_successor(address, relay, name):
         silent.checkpoint()
         relay.set_up(False)
         wait_until(lambda: has_expired(near, name))
-        options["lease"] = 60
+        options |= {"lease": 60, "existing": "resume"}
         optimizer, scheduler = wrap(successor, near, False, **options)
         with optimizer:
             relay.set_up(True)
@@ -107,6 +107,7 @@ def test_a_run_restarts_with_fewer_workers(address, name):
     def work(cluster, member, end):
         model = Net(seed=member)
         options = {"workers": 2, "checkpoint_steps": 1, "lease": lease}
+        options["existing"] = "resume"
         optimizer, scheduler = wrap(
             model, cluster, False, name=name, rank=member, **options
         )

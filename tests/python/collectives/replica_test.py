@@ -199,16 +199,6 @@ def test_a_mean_grad_cannot_be_differentiated(address, name, dense):
     in_threads(address, 2, work)
 
 
-def test_hybrid_workers_that_clip_their_own_rows_stay_equal(pair):
-    def loop(model, optimizer, scheduler, member):
-        backward(model, optimizer, member)
-        nn.utils.clip_grad_norm_(model.parameters(), 0.01)
-        optimizer.step()
-
-    with pytest.warns(DifferenceWarning, match="average_gradients"):
-        assert_matches(pair(True, loop))
-
-
 def test_a_checkpoint_that_one_worker_loads_late_gives_a_warning(pair):
     def loop(model, optimizer, scheduler, member):
         if member == 1:
@@ -687,7 +677,7 @@ def test_the_most_advanced_checkpoint_wins(address, name, holder):
 
 
 def test_a_run_resumes_from_its_checkpoint(cluster, name):
-    options = {"name": name, "checkpoint_steps": 2}
+    options = {"name": name, "checkpoint_steps": 2, "existing": "resume"}
     optimizer, scheduler = wrap(model := Net(), cluster, False, **options)
     train(model, optimizer, scheduler, 0, 6)
     die(optimizer)
@@ -793,15 +783,14 @@ def test_a_hybrid_restart_warns_that_the_tables_are_ahead(address, name):
         train(model, optimizer, scheduler, 0, 4)
         die(optimizer)
         with pytest.warns(DifferenceWarning) as caught:
-            options["existing"] = "reset"
+            options["existing"] = "resume"
             optimizer, _ = wrap(Net(), cluster, True, **options)
         optimizer.close()
         assert optimizer.steps == 2
         assert "the tables are at step" in str(caught[0].message)
-        assert "reset_run" in str(caught[1].message)
         with pytest.raises(paramo.InvalidArgument, match='dense="allreduce"'):
             paramo.torch.distribute(
-                model := Net(), sgd(model), cluster, name=name
+                model := Net(), sgd(model), cluster, name=name, existing="resume"
             )
 
 

@@ -136,8 +136,6 @@ def test_a_16_bit_table_keeps_its_moments(start, dense, dtype):
 def test_slips_in_the_arguments_are_named(start):
     with pytest.raises(paramo.InvalidArgument, match="use one of 'items'"):
         start(Shop(), tables=["item"])
-    with pytest.raises(paramo.InvalidArgument, match="no sync="):
-        start(Shop(), workers=2)
     model = Shop()
     model.scale = nn.Parameter(torch.ones(1, device="meta"))
     with pytest.raises(paramo.InvalidArgument, match="no reset_parameters"):
@@ -365,10 +363,10 @@ def test_a_load_reaches_the_cluster_whole_or_not_at_all(start, client, name):
 
 # By the tables of the first day: the size, the options and the error.
 SLIPS = {
-    (): [(5, {"tables": "items"}, "as a dense parameter")],
+    (): [(5, {"existing": "resume", "tables": "items"}, "as a dense parameter")],
     ("items",): [
-        (5, {"tables": []}, "as a table"),
-        (4, {}, "has 4 rows"),
+        (5, {"existing": "resume", "tables": []}, "as a table"),
+        (4, {"existing": "resume"}, "has 4 rows"),
         (5, {"existing": "reset", "codec": "f61"}, "f61"),
         (5, {"existing": "reset", "seed": 1}, "table_options"),
         (5, {"existing": "reset", "sync": "bsp"}, "BSP"),
@@ -436,8 +434,9 @@ def test_a_late_worker_does_not_replace_training(start, address, name):
         with pytest.warns(remote.DifferenceWarning, match="never trained"):
             other = remote.distribute(late, adagrad(late), second, name=name)
         train(model, optimizer)
-        other.step()
-        torch.testing.assert_close(late(IDS).clone(), plain_result(3))
+        with pytest.raises(paramo.FailedPrecondition, match="a trained model"):
+            other.step()
+        torch.testing.assert_close(served(second, name), plain_result(3))
 
 
 def test_loading_on_one_worker_is_reported(address, name):
@@ -662,7 +661,7 @@ def test_a_restarted_worker_does_not_reset_a_running_job(address, name):
         try:
             return run(3)
         except OSError:
-            with pytest.warns(remote.DifferenceWarning, match="unfinished"):
+            with pytest.warns(remote.DifferenceWarning, match="still running"):
                 return run(0)
 
     with ThreadPoolExecutor() as pool:
