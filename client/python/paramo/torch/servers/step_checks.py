@@ -105,7 +105,11 @@ class StepChecks:
             return False
         if gradient.any_modified(tables.all_gradients()):
             return True
-        return self._dense.gradients.has_changes(clipping.scaler_writes())
+        watch = self._dense.gradients
+        # The first test spares an ordinary step the search for a scaler.
+        return watch.has_changes() and watch.has_changes(
+            clipping.scaler_writes()
+        )
 
     def _check_traffic(self) -> None:
         """Warns in the step in which the dense layers pass the limit."""
