@@ -98,7 +98,7 @@ def clip_table(model):
 
 
 def train_stack(kind, address, name, clip):
-    with Stack(kind, address, name, run="a") as run:
+    with Stack(kind, address, name) as run:
         for ids in STEPS:
             run.optimizer.zero_grad()
             run.backward(run.own(ids))

@@ -58,6 +58,27 @@ def test_accumulation_equals_one_process(ranks, address, name, kind, size):
     assert_all_equal(results, one_process(STEPS))
 
 
+def leave_twice(kind, address, name, has_sampler):
+    with Stack(kind, address, name) as run:
+        own = run.loader() if has_sampler else map(run.own, STEPS)
+        for limit in 2, 3, None:
+            for ids in run.optimizer.batches(run.optimizer.prefetch(own)):
+                if run.optimizer.steps == limit:
+                    break
+                run.step(ids)
+        assert run.optimizer.epoch == 1
+        return run.weights()
+
+
+@pytest.mark.parametrize("has_sampler", [False, True])
+@pytest.mark.parametrize("kind", ["ddp", "tp"])
+def test_all_ranks_continue_after_a_break(
+    ranks, address, name, kind, has_sampler
+):
+    results = ranks.run(2, leave_twice, kind, address, name, has_sampler)
+    assert_all_equal(results, one_process(STEPS))
+
+
 def with_autocast(address, name):
     with Stack("ddp", address, name) as run:
         for ids in STEPS:  # the same on both ranks, so 16-bit sums are too

@@ -112,6 +112,7 @@ def test_a_restart_equals_plain_pytorch(
                     stack.enter_context(paramo.connect(address)),
                     name=name,
                     dense="external",
+                    existing="resume" if resumes else None,
                     tables=["*.word_embeddings"],
                 )
                 stack.enter_context(optimizer)

@@ -59,11 +59,16 @@ class Script:
     def make_scheduler(self) -> Any:
         return lr_scheduler.StepLR(self.optimizer, 1, 0.5)
 
-    def start(self, placement: str, cluster: Any, name: str) -> Any:
+    def start(
+        self, placement: str, cluster: Any, name: str, loads: bool = True
+    ) -> Any:
+        """Without `loads`, external dense layers get no checkpoint."""
         is_plain = placement == "replicate"
         wrap: Any = remote.replicate if is_plain else remote.distribute
         options = {"name": name, "run": "a", "scheduler": self.scheduler}
         options |= OPTIONS[placement]
+        if placement == "external" and not loads:
+            options["keep_tables"] = True
         self.optimizer = wrap(self.model, self.optimizer, cluster, **options)
         return self.optimizer
 

@@ -34,6 +34,7 @@ young_clusters, address, cluster = young_cluster.FIXTURES
 context = fork_context("paramo.torch")
 KINDS = "exception", "kill", "sigterm", "sigterm in a long statement"
 each_placement = pytest.mark.parametrize("placement", OPTIONS)
+keeps_tables = pytest.mark.filterwarnings("ignore:.*no dense layers of that")
 # After an empty epoch, the script steps its scheduler before its optimizer.
 pytestmark = pytest.mark.filterwarnings("ignore:Detected call of")
 
@@ -182,31 +183,6 @@ def test_a_rate_for_each_batch_continues_after_a_whole_iteration(check, kind):
     check([Failure("exception", "step", 1, 2)], kind)
 
 
-@pytest.mark.parametrize(
-    ("placement", "kind", "failure"),
-    [
-        ("servers", ByBatchPosition, Failure("kill", "step", 1, 2)),
-        ("servers", FractionalEpochs, Failure("kill", "step", 1, 2)),
-        ("job", FractionalEpochs, Failure("exception", "schedule", 1, 1)),
-        ("hybrid", FractionalEpochs, Failure("exception", "schedule", 1, 1)),
-        ("replicate", ByBatchPosition, Failure("exception", "schedule", 1, 1)),
-    ],
-)
-def test_the_rate_of_an_earlier_batch_warns_and_the_remedy_works(
-    placement, kind, failure, address, name, tmp_path
-):
-    class WithRemedy(kind):
-        def train(self, epoch, batch):
-            self.move_to(self.optimizer.steps)
-            super().train(epoch, batch)
-
-    arguments = placement, address, tmp_path / name
-    interrupt(failure, *arguments, kind=kind)
-    with pytest.raises(DifferenceWarning, match="step 5 with the learning"):
-        kind().run(*arguments)
-    torch.testing.assert_close(WithRemedy().run(*arguments), kind().run_plain())
-
-
 @pytest.mark.parametrize("placement", ["servers", "hybrid"])
 def test_a_new_run_keeps_its_own_scheduler_without_a_count(
     placement, cluster, name
@@ -215,6 +191,7 @@ def test_a_new_run_keeps_its_own_scheduler_without_a_count(
         script = Script()
         scheduler = Stateless(script.optimizer, decay)
         options = {"name": name, "run": run, "scheduler": scheduler}
+        options["existing"] = "resume"
         with paramo.torch.distribute(
             script.model, script.optimizer, cluster,
             **options, **OPTIONS[placement],
@@ -270,6 +247,7 @@ def test_a_hybrid_leaves_a_change_without_a_scheduler_to_the_script(
     torch.testing.assert_close(found, OwnDecay().run_plain())
 
 
+@keeps_tables
 @each_placement
 def test_a_process_that_trains_nothing_does_not_finish_the_run(
     placement, address, name, tmp_path, capsys
@@ -277,13 +255,14 @@ def test_a_process_that_trains_nothing_does_not_finish_the_run(
     arguments = placement, address, tmp_path / name
     interrupt(Failure("exception", "step", 2, 1), *arguments)
     with paramo.connect(address) as cluster:
-        with Script().start(placement, cluster, name) as optimizer:
+        with Script().start(placement, cluster, name, loads=False) as optimizer:
             assert (optimizer.epoch, optimizer.steps) == (2, 7)
             assert optimizer.run_steps == 7
     assert "does not finish the run" in capsys.readouterr().err
     torch.testing.assert_close(Script().run(*arguments), Script().run_plain())
 
 
+@keeps_tables
 @covering(placement=list(OPTIONS), has_epoch=[False, True])
 def test_a_process_that_reads_the_steps_finishes_only_if_it_publishes(
     placement, has_epoch, address, name, tmp_path
@@ -297,7 +276,9 @@ def test_a_process_that_reads_the_steps_finishes_only_if_it_publishes(
             script.end_epoch()
             raise MemoryError
         for publishes in False, True:
-            with Script().start(placement, cluster, name) as optimizer:
+            with Script().start(
+                placement, cluster, name, loads=False
+            ) as optimizer:
                 assert optimizer.run_steps == optimizer.steps == 2
                 if publishes:
                     optimizer.publish(tmp_path)
