@@ -89,6 +89,8 @@ class CpuGroup:
         if (members, timeout) not in known:
             try:
                 known[members, timeout] = CpuGroup(members, timeout)
+            except FailedPrecondition:  # also a RuntimeError
+                raise
             except RuntimeError as error:
                 raise Unavailable(
                     f"Gloo has failed: {error}",

@@ -179,6 +179,8 @@ class TableSet:
     def close(self) -> None:
         self.zero_grad(set_to_none=False)
         for rows in self.groups():
+            if rows.pusher.has_own_rule:  # another run may adopt the table
+                rows.gradient.handle.clear_gradient()
             self.release(rows, closes=rows.owner() is self)
         self._listing = self._binding = None
 
