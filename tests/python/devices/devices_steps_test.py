@@ -16,6 +16,8 @@ import paramo  # noqa: E402
 import paramo.torch as remote  # noqa: E402
 
 LOOPS = "plain", "clip", "clip values", "own clip", "scaler", "accumulate"
+# After the steps 1, 2, 4 and so on, a run compares each of its tensors.
+WARM_UP = ("scaler", "plain") * 9
 
 
 @pytest.mark.parametrize("seed", range(1000, 1004))
@@ -92,7 +94,7 @@ def count_steps(address, name, dense, workers, size):
         with remote.distribute(
             model, plain, cluster, name=name, scaler=scaler, **options
         ) as optimizer:
-            for loop in ("scaler", "plain", *LOOPS):  # two steps warm up
+            for loop in (*WARM_UP, *LOOPS):
                 together.wait()
                 with counting() as counts:
                     together.wait()

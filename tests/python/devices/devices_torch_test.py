@@ -353,6 +353,8 @@ def count_steps(address, name, join, layers, workers, loops):
         with join(model, sgd(model), cluster, name=name, **options) as ours:
             if isinstance(ours, remote.DistributedOptimizer):
                 ours.broadcast(model)
+            # After the steps 1, 2, 4 and so on, a run compares each tensor.
+            fit_tower(model, ours, batches * 11)
             return {x.__name__: count(x, model, ours, batches) for x in loops}
 
     return in_threads(address, workers, work)[0]
