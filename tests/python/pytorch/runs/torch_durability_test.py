@@ -211,7 +211,8 @@ def test_a_run_that_loses_a_table_does_not_publish(
         step(model, optimizer)
         cluster.drop(f"{name}.rows.0")
         optimizer.publish(tmp_path).result()
-    assert not paramo.Versions(name, tmp_path).list()
+    with pytest.raises(paramo.NotFound, match="no version is published"):
+        paramo.Versions(name, tmp_path).list()
 
 
 def test_a_loss_is_reported_until_it_is_acknowledged(tmp_path):

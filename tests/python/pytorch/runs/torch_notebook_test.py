@@ -54,6 +54,8 @@ def test_the_optimizer_of_an_earlier_cell_refuses_to_step(
     with (run := start(label, seed=1)).optimizer:
         run.train(BATCHES[3:])
     with pytest.raises(paramo.FailedPrecondition, match="that run again"):
+        earlier.optimizer.step()
+    with pytest.raises(paramo.ParamoError, match="run again|no open optimizer"):
         earlier.train(BATCHES[:1])
     assert_weights(attached(client, name), BATCHES)
 

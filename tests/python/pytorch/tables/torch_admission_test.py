@@ -40,7 +40,7 @@ def test_frozen_rows_are_uploaded_despite_admission(client, name):
 def test_admission_refuses_to_discard_rows_and_its_remedy_works(client, name):
     model = pretrained(freeze=False)
     options = {"admit_after": 3}
-    with pytest.raises(paramo.InvalidArgument, match='discard.*"init"'):
+    with pytest.raises(paramo.InvalidArgument, match='add "init"'):
         admitting(model, client, name, options)
     with admitting(model, client, name, options | {"init": paramo.Zeros()}):
         model.load_state_dict({"weight": torch.full((3, 1), 7.0)})

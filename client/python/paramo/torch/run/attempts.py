@@ -104,6 +104,8 @@ class Attempt:
     def note_step(self) -> None:
         """Replaces the last attempt's record. Called before the first step."""
         member = None if self._state.label else self._link.shared
+        if not (member or any(self._found.values())):
+            return
 
         def renew(stored: bytes | None) -> bytes | None:
             sessions = member.sessions(True)[1] if member else []
