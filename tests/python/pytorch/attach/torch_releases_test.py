@@ -13,7 +13,8 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 from torch import inf, nan, nn  # noqa: E402
 
 from paramo.torch import distribute, replicate  # noqa: E402
-from paramo.torch.model.values import encode, encode_weights  # noqa: E402
+from paramo.torch.model.non_finite import has_note  # noqa: E402
+from paramo.torch.model.values import decode, encode, encode_weights  # noqa: E402
 
 WRAPPERS = {
     "servers": (distribute, {}),
@@ -184,14 +185,16 @@ def test_values_without_a_note_get_one_from_the_next_run(
 
     run()
     cluster.models.publish(name, tmp_path)
-    old = encode(torch.tensor([1, nan]))
+    old = encode(torch.tensor([1.0, 2.0]))  # a run would save no NaN
     records = paramo.Records(cluster, f"{name}.model")
     records.commit({"value/mask": old, "value/scale": old})
     with pytest.warns(UserWarning, match="mask and 1 more were not checked"):
         cluster.models.publish(name)
     run()
-    with pytest.raises(paramo.ParamoError, match="in mask, a NaN in scale;"):
-        cluster.models.publish(name)
+    for record in records.get(["value/mask", "value/scale"]).values():
+        assert has_note(bytes(record.value))
+        assert decode(record.value).tolist() == [1, 2]
+    cluster.models.publish(name)
 
 
 def test_a_loop_keeps_its_store_and_survives_a_nan_metric(

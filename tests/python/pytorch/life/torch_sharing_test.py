@@ -125,7 +125,7 @@ def test_a_module_without_a_model_cannot_replace_the_table(
     cluster, production, table
 ):
     run = Trainer(Net(cluster, table, existing="reset"))
-    with pytest.raises(paramo.FailedPrecondition, match=repr(production)):
+    with pytest.raises(paramo.InvalidArgument, match="no open optimizer"):
         run.train(0)
 
 
