@@ -33,6 +33,6 @@ def without_shortcuts():
     before = _patched_by_shortcuts()
     with pytest.MonkeyPatch.context() as patch:
         patch.delattr(private, "make_subclass")  # makes each deferred output
-        patch.delattr(seek, "_without_first")
+        patch.delattr(seek, "_skipping")  # replaces a sampler
         yield
     assert _patched_by_shortcuts() == before

@@ -52,14 +52,14 @@ if __name__ == "__main__":
                                     torch.optim.SGD(early.parameters()))
     model = nn.Linear(2, 1)
     with paramo.torch.distribute(model, torch.optim.SGD(model.parameters()),
-                                 existing="reset"), \
+                                 existing="reset", workers=1), \
             pytest.raises(paramo.InvalidArgument, match="already averages"):
         nn.parallel.DistributedDataParallel(model)(torch.ones(2))
     # Another model's wrapper is active, as it is when another thread runs it.
     model, other, outputs = nn.Linear(2, 1), nn.Linear(2, 1), []
     other.register_forward_hook(lambda *_: outputs.append(model(torch.ones(2))))
     with paramo.torch.distribute(model, torch.optim.SGD(model.parameters()),
-                                 existing="reset"):
+                                 existing="reset", workers=1):
         nn.parallel.DistributedDataParallel(other)(torch.ones(2))
     assert len(outputs) == 1
     distributed.destroy_process_group()
