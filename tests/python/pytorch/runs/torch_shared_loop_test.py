@@ -78,14 +78,14 @@ def test_a_mean_leaves_out_workers_without_a_batch(placement, address, name):
 
 
 @shared
-def test_the_length_of_an_elastic_sampler_warns(placement, address, name):
+def test_the_length_of_an_elastic_sampler_is_refused(placement, address, name):
     def work(cluster, _):
         options = {"cluster": cluster, "name": name, "workers": 2}
         run = Trainer(functools.partial(PLACEMENTS[placement], **options))
         assert len(sampler := remote.Sampler(8, 2)) == 4
         with run.optimizer as optimizer:
             with pytest.raises(
-                remote.DifferenceWarning, match="len.*workers=2"
+                paramo.InvalidArgument, match="(?s)len.*workers=2"
             ):
                 optimizer.batches(sampler)
             with pytest.raises(paramo.InvalidArgument, match="the run has 2"):
