@@ -81,6 +81,49 @@ def test_lightning_clips_under_mixed_precision(compare, precision):
     assert compare(train) in (0, 4)
 
 
+class Positioned:
+    """The loader of docs/start/frameworks.md. It shuffles as under DDP."""
+
+    def __init__(self, run, loader):
+        self.run, self.loader, self.epoch = run, loader, 0
+
+    def __iter__(self):
+        if hasattr(self.loader.sampler, "set_epoch"):
+            self.loader.sampler.set_epoch(self.epoch)
+        self.epoch += 1
+        return getattr(self.run, "batches", iter)(self.loader)
+
+    def __len__(self):
+        return len(self.loader)
+
+
+@placements
+@pytest.mark.parametrize("kind", ["plain", "shuffled", "sampler"])
+@pytest.mark.filterwarnings(
+    "ignore:::pytorch_lightning",
+    "ignore::FutureWarning",
+    "ignore:optimizer.state is empty",
+)
+def test_each_epoch_of_lightning_gets_all_batches(compare, kind, capsys):
+    def train(model, run):
+        has_run = hasattr(run, "batches")
+        options = {"batch_size": 8}
+        if kind == "shuffled":
+            options["sampler"] = torch.utils.data.DistributedSampler(IDS, 1, 0)
+        elif kind == "sampler" and has_run:
+            options = {"batch_sampler": remote.Sampler(IDS, 8, shuffle=False)}
+        trainer = lightning.Trainer(
+            max_epochs=3, accelerator="cpu", barebones=True
+        )
+        loader = Positioned(run, DataLoader(IDS, **options))
+        trainer.fit(Module(model, run), loader)
+        assert not has_run or run.epoch == 2
+        return trainer.global_step
+
+    assert compare(train) == 9
+    assert "paramo" not in capsys.readouterr().err
+
+
 @placements
 @pytest.mark.filterwarnings("ignore:pass the GradScaler")
 def test_accelerate_learns_that_a_step_has_overflowed(compare):

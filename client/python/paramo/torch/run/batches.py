@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+import functools
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 import torch
@@ -11,13 +12,12 @@ import torch
 from paramo.errors import FailedPrecondition
 from paramo.internal import Link
 from paramo.job import Shard, Shards
-from paramo.torch import open_runs
+from paramo.torch import callers, open_runs
 from paramo.torch.data.feed import Feed
 from paramo.torch.data.ledger import Ledger
 from paramo.torch.data.loader import LoaderSource
 from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Pace
-from paramo.torch.data.reading import Reading
 from paramo.torch.data.sampler import DatasetSource, Sampler
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import NEW_RUN, invalid, say, warn
@@ -35,9 +35,9 @@ _SHORTEN = (
 
 
 class _Begun(NamedTuple):
-    """A loop's data, with the run's epoch and steps at its start."""
+    """A loop, with the run's epoch and steps at its start."""
 
-    reading: Reading
+    loop: Loop
     epoch: int
     steps: int
 
@@ -88,14 +88,24 @@ class Batches:
                 self._has_epoch = self._state.policy.owns_epoch
 
     def run(self, loader: Any, accumulate: int | None) -> Iterator[Any]:
+        following = None
+        # A framework's Trainer counts its own epochs, and leaves each loop
+        # after len(loader) batches, before the loop can end the run's epoch.
+        if callers.framework_trains():
+            self._end_own_loader()
+            following = functools.partial(Loop, loader, accumulate)
         loop = Loop(loader, accumulate, self._progress.batch)
         self.pace.check()
         if not self.has_looped:
             self._check_data(loop)
         self.has_looped = True
-        return self.one_epoch(loop)
+        return self.one_epoch(loop, following)
 
-    def one_epoch(self, loop: Loop) -> Iterator[Any]:
+    def one_epoch(
+        self, loop: Loop, following: Callable[[], Loop] | None = None
+    ) -> Iterator[Any]:
+        """If the position is at the end of its epoch, the loop that `following`
+        returns takes the next epoch instead."""
         if not torch.is_grad_enabled():
             raise invalid(
                 "a loop over optimizer.batches runs without gradients, but "
@@ -110,7 +120,7 @@ class Batches:
             preemption.install()
         self._state.epochs.begin(epoch)
         was_left = self._follow_unfinished(loop, epoch)
-        begun = _Begun(loop.reading, epoch, progress.steps)
+        begun = _Begun(loop, epoch, progress.steps)
         if not loop.reading.starts_anew:  # which may yet be refused
             self._unfinished = begun
         self._latest = loop
@@ -137,7 +147,8 @@ class Batches:
         self._unfinished = None
         decision = self._state.decision
         is_resumed = was_left or (decision.is_open and decision.plan.keeps)
-        if steps is None and is_resumed:
+        was_over = steps is None and is_resumed
+        if was_over and not following:
             say(
                 f"epoch {epoch} has no batches left for this worker, "
                 "so the code after the loop must allow for an empty epoch"
@@ -150,6 +161,16 @@ class Batches:
             )
         if progress.epoch == epoch:
             pace.end_epoch(epoch)
+        if was_over and following:
+            yield from self.one_epoch(following())
+
+    def _end_own_loader(self) -> None:
+        """Ends the epoch in which a loop has left this worker's own loader."""
+        left = self._unfinished
+        if left and isinstance(left.loop.source, LoaderSource):
+            self._unfinished = None
+            if left.epoch == self.epoch:
+                self.pace.end_epoch(left.epoch)
 
     def _follow_unfinished(self, loop: Loop, epoch: int) -> bool:
         """Returns whether an earlier loop has left this epoch unfinished."""
@@ -157,7 +178,7 @@ class Batches:
         if left is None or left.epoch != epoch:
             self._stalls = 0
             return False
-        is_same = loop.reading.follow(left.reading)
+        is_same = loop.reading.follow(left.loop.reading)
         has_advanced = is_same and self._progress.steps > left.steps
         self._stalls = 0 if has_advanced else self._stalls + 1
         if self._stalls == _STALLS_MAX:
