@@ -27,7 +27,7 @@ struct Mark {
   uint64_t sequence = 0;
   uint64_t digest = 0;
   uint64_t checksum = 0;
-  // Releases up to 0.6.0 neither read nor write these.
+  // A mark that a release up to 0.6.0 wrote lacks these.
   uint64_t identity = 0;  // 0 if unknown
   uint64_t whole_checksum = 0;
 };

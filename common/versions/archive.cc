@@ -8,7 +8,6 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
 #include "common/base/status.h"
-#include "common/versions/retention.h"
 
 namespace paramo::versions {
 namespace {
@@ -118,8 +117,7 @@ VersionList TakeOldEntries(VersionList& list) {
   auto next = list.versions.begin();
   for (size_t left = list.versions.size(); left > kRecent; --left) {
     const auto version = next++;
-    if (!used.contains(version->first) &&
-        MayArchiveSnapshot(version->second.snapshot)) {
+    if (!used.contains(version->first)) {
       old.versions.insert(list.versions.extract(version));
     }
   }

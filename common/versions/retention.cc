@@ -11,8 +11,7 @@
 namespace paramo::versions {
 namespace {
 
-// Then comes `-` and a random number. Releases up to 0.5.0 wrote a dot, and
-// take only such a name for that of an abandoned snapshot.
+// Then comes `-` and a random number. Releases up to 0.5.0 wrote a dot.
 constexpr char kNameFormat[] = "version-%E4Y%m%d-%H%M%S";
 constexpr size_t kNameTimeBytes = sizeof "version-20270101-000000" - 1;
 constexpr char kNotesFolder[] = "publishing";
@@ -59,10 +58,6 @@ std::string MakeSnapshotName(absl::Time now) {
 absl::Time DateOfNewest(const VersionList& list) {
   if (list.versions.empty()) return absl::UnixEpoch();
   return absl::FromUnixMillis(list.versions.rbegin()->second.created_unix_ms);
-}
-
-bool MayArchiveSnapshot(const std::string& name) {
-  return name.find('.') == std::string::npos;
 }
 
 // A failure does not matter here, because the publish reports it better.

@@ -20,10 +20,6 @@ std::string MakeSnapshotName(absl::Time now);
 // Returns the date of the version with the highest number, or 1970.
 absl::Time DateOfNewest(const VersionList& list);
 
-// False for the names with a dot, which release 0.5.0 and earlier ones made.
-// Their versions stay in the registry's newest file.
-bool MayArchiveSnapshot(const std::string& name);
-
 // Leaves a note that `snapshot` is about to be written, by which FinishPublish
 // finds it if its publisher is killed. Without the note, `paramo model prune`
 // does.

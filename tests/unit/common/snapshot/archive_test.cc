@@ -183,17 +183,21 @@ TEST_F(ArchiveTest, SurvivesAChangeByAnEarlierRelease) {
   ExpectComplete();
 }
 
-TEST_F(ArchiveTest, KeepsTheVersionsThatAnEarlierReleaseWouldDelete) {
-  Change([](VersionList& list) {
+TEST_F(ArchiveTest, KeepsTheSnapshotOfAnArchivedVersionWithADot) {
+  v1::Manifest old;
+  old.set_name("version-20200101-000000.0123456789abcdef");
+  old.set_id(1);
+  ASSERT_TRUE(store_.Put(ManifestKey(old.name()), EncodeManifest(old)).ok());
+  Change([&](VersionList& list) {
     Version version;
-    version.snapshot = "version-20260101-000000.0123456789abcdef";
-    list.Add(version).IgnoreError();
-    version.snapshot = MakeSnapshotName(kToday);
+    version.snapshot = old.name();
     return list.Add(version).status();
   });
   AddDays(48, /*at_once=*/16);
-  EXPECT_TRUE(registry_.FetchRecent()->versions.contains(1));
-  EXPECT_FALSE(registry_.FetchRecent()->versions.contains(2));
+  EXPECT_FALSE(registry_.FetchRecent()->versions.contains(1));
+  EXPECT_TRUE(DeleteUnusedSnapshots(registry_, {}, {kToday, true}).ok());
+  EXPECT_THAT(*SnapshotRepository(store_).Names(),
+              testing::ElementsAre(old.name()));
 }
 
 TEST_F(ArchiveTest, DeletingTheNewestFileUndoesAChangeOfTheArchive) {
