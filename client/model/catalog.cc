@@ -197,8 +197,8 @@ absl::StatusOr<StoredModel> Catalog::ReadUnconverted(
   if (!records.ok() && !absl::IsDataLoss(records.status())) {
     return records.status();
   }
-  StoredModel model = records.ok() ? FromRecords(*records)
-                                   : StoredModel{.damage = records.status()};
+  StoredModel model = records.ok() ? FromRecords(*records) : StoredModel();
+  model.damage.Update(records.status());
   Locate(name, model);
   for (std::string& table : FindOldTables(tables_, name)) {
     model.info.tables.push_back(std::move(table));

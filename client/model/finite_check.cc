@@ -55,7 +55,8 @@ NonFiniteTensors ParseNonFiniteTensors(absl::string_view file) {
       ParseObject(std::string(file.substr(end + kEndRecordBytes)));
   const Json& tensors = Member(note, "non_finite");
   if (!tensors.is_object()) return {};
-  NonFiniteTensors found = {.is_complete = Member(note, "complete") == true};
+  NonFiniteTensors found;
+  found.is_complete = Member(note, "complete") == true;
   for (const auto& item : tensors.items()) {
     found.has_nan[item.key()] = item.value() != "infinity";
   }

@@ -156,7 +156,8 @@ absl::StatusOr<std::vector<OldSaveHeader>> PullSaveHeaders(const Table& table) {
 // Returns nothing if a part is damaged.
 absl::StatusOr<std::optional<OldSave>> PullSave(const Table& table,
                                                 const OldSaveHeader& header) {
-  OldSave save = {.clock = header.clock};
+  OldSave save;
+  save.clock = header.clock;
   for (size_t i = 0; i < save.parts.size(); ++i) {
     const auto [size, checksum] = header.parts[i];
     if (size > kRecordBytesMax) return std::nullopt;
