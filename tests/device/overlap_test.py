@@ -60,7 +60,8 @@ def test_emulated_kernels_overlap_with_the_next_pull(
     (tmp_path / "clicks.svm").write_text(
         "".join(f"{i % 2} 1:{i / 400} {common}\n" for i in range(1, 400))
     )
-    job = jobs.write_job(tmp_path, "logistic", extra=f"sync: {sync}")
+    settings = f"sync: {sync}\nprefetch: {{staleness: 1}}"
+    job = jobs.write_job(tmp_path, "logistic", extra=settings)
     with (
         paramo.LocalCluster() as local,
         held_worker(job, local.address) as kernels,

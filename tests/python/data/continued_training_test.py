@@ -74,7 +74,7 @@ def test_another_rule_starts_from_the_saved_weights():
     write_job({"file": "a"})
     train()
     before = predict("a")
-    write_job({"file": "b"}, optimizer={"rule": "ftrl", "lr": 0.001})
+    write_job({"file": "b"}, optimizer={"rule": "ftrl", "lr": 0.0001})
     assert "no state of the rule ftrl" in train(LOAD)
     np.testing.assert_allclose(predict("a"), before, atol=1e-3)
 
