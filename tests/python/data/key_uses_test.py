@@ -280,6 +280,8 @@ def test_an_unfinished_job_of_release_9_continues(
     if was_ending:
         saved, expected = uses("cluster.npz"), uses("m.npz")
         assert saved == {key: expected[key] for key in saved} != {}
+    elif killed_at == "tagged":  # during a step, whose push may be partial
+        assert uses("cluster.npz") == uses("m.npz")
     else:
         assert_like_reference()
     assert f"{name}.uses" not in table_names(cluster)

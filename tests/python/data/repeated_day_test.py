@@ -57,7 +57,7 @@ def test_a_repeated_day_changes_nothing_in_a_cluster(keys, cluster, name):
     for day in range(2):
         write_day(name, day, **ADAM)
         run(JOB)
-    cluster.table(f"{name}.weight").delete([FAN])
+    cluster.table(f"{name}.key_rows").delete([FAN])
     before = read_model(cluster, name)
     write_day(name, 1, workers=2, **ADAM | keys)
     assert "learns nothing" in run_two_workers()

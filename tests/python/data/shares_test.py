@@ -104,9 +104,10 @@ def empty():
 
 
 def count_updates(cluster: paramo.Cluster) -> list[int]:
-    if "once.weight" not in table_names(cluster):
+    names = {"once.weight", "once.key_rows"} & set(table_names(cluster))
+    if not names:
         return []
-    batches = cluster.table("once.weight").scan(state=True)
+    batches = cluster.table(names.pop()).scan(state=True)
     return [n for _, _, state in batches for n in state["count"].tolist()]
 
 

@@ -93,9 +93,9 @@ def test_only_the_rates_of_rare_rows_change(address, name, optimizer, keys):
     assert count_reduced(rounds) == USERS
     assert FIRST_USERS <= count_reduced(new) <= WORKERS * FIRST_USERS
     users = is_user(new)
-    # A frequent row takes one step for each worker of a round.
+    # A frequent row takes one reduced step for each batch of each worker.
+    wanted = USERS // FIRST_USERS * RATE * REDUCED
     for part, rows in ("weight_values", ~users), ("bias_values", 0):
-        wanted = WORKERS * rounds[part][rows]
         np.testing.assert_allclose(new[part][rows], wanted, rtol=0.1)
     # Every row got its own gradient, and the embeddings took longer steps too.
     # The order of the steps can switch a few hidden units on or off.

@@ -95,7 +95,7 @@ def test_a_long_history_is_looked_up_once(
         answer = group.infer(
             {"inputs": [*inputs, tensor("item", "BYTES", many)]}
         )
-        assert count_keys(group)[0] <= 2 * (300 + 2 * len(items))
+        assert count_keys(group)[0] <= 300 + 2 * len(items)
         assert group.columns()["history"] == {"values": 300, "unseen": 1}
         repeated = {"item": items[:400], "history": ["|".join(history)] * 400}
         wanted = scores(group, repeated)
@@ -121,8 +121,8 @@ def test_metrics_count_the_values_of_each_column(
             "city": {"values": 5, "missing": 2, "unseen": 2},
             "tags": {"values": 7, "missing": 2, "unseen": 1},
         }
-        # Each distinct key counts in two tables. Asking for NaT does not count.
-        assert count_keys(group) == (2 * (1 + 5 + 3 + 4), 2 * (2 + 1 + 1))
+        # Each distinct key counts once. Asking for NaT does not count.
+        assert count_keys(group) == (1 + 5 + 3 + 4, 2 + 1 + 1)
 
 
 @pytest.mark.parametrize("scaling", ["none", "log", "standard"])

@@ -37,7 +37,7 @@ class Trainer:
         # A low rate keeps the scores away from 0 and 1, where errors vanish.
         optimizer = {"rule": "adagrad", "lr": 0.02}
         keys = {"model": {"kind": "logistic"}, "optimizer": optimizer}
-        job = write_job(self.folder, self.name, data, version=2, **keys)
+        job = write_job(self.folder, self.name, data, **keys)
         return run(job, self.address)[1]
 
     def predict(self) -> list[str]:

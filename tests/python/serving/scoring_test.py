@@ -94,9 +94,8 @@ def test_every_way_to_score_gives_the_same_digits(
         assert printed(group.infer(text_request(many))) == wanted * 1600
 
 
-@pytest.mark.parametrize("version", [1, 3])
-def test_int8_rows_leave_the_schema_intact(model: Model, version: int) -> None:
-    wanted = [float(x) for x in model.release(version=version)]
+def test_int8_rows_leave_the_schema_intact(model: Model) -> None:
+    wanted = [float(x) for x in model.release()]
     with model.serve(flags=["--row-format=int8"]) as group:
         got = [float(x) for x in printed(group.infer(REQUEST))]
     assert got != wanted and got == pytest.approx(wanted, abs=0.01)
