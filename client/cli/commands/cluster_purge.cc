@@ -133,8 +133,10 @@ class ServerPurge {
   }
 
   void OnError(const absl::Status& error) {
-    const bool may_pass =
-        absl::IsUnavailable(error) || absl::IsDeadlineExceeded(error);
+    // gRPC may report a call as cancelled if the server dies during it.
+    const bool may_pass = absl::IsUnavailable(error) ||
+                          absl::IsDeadlineExceeded(error) ||
+                          absl::IsCancelled(error);
     if (!may_pass || clock_.Now() - answered_at_ >= timeout_) {
       reason_ = Printable(error.message(), 1024);
     }
