@@ -77,7 +77,7 @@ def test_ssp_without_staleness_sees_its_own_last_step(nodes, name):
 )
 def test_the_staleness_includes_the_pull_ahead(nodes, name, sync, stale_steps):
     """All eight steps but the first are pulled ahead."""
-    write(name, sync=sync, epochs=1)
+    write(name, sync=sync, epochs=1, prefetch={"staleness": int(sync != "bsp")})
     run(JOB, f"--address={nodes.address}")
     metric = f'paramo_push_staleness_clocks_sum{{job="{name}"}}'
     total = sum(nodes.metric(server, metric) for server in nodes.servers)

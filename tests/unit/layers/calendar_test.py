@@ -17,7 +17,6 @@ DATES = {
     "client/model/copy_version.cc": "retention by the date in a name",
     "client/model/versions.cc": "history of an alias, and retention",
     "client/python/paramo/trace.py": "aligns the traces of several hosts",
-    "client/snapshot/cluster_date.cc": "stands in for an old coordinator's",
     "client/snapshot/copy.cc": "stored time of a copy",
     "client/snapshot/inspect.cc": "retention of unfinished snapshots",
     "common/base/log.cc": "time of a log line",
