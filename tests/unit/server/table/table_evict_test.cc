@@ -305,6 +305,7 @@ TEST_F(EvictTest, ABudgetChangesNoBit) {
       BitGen gen(seed);
       table_.emplace(Config(rule), ShardId{0});
       stored_.clear();
+      unsettled_ = 0;
       TableShard whole(Config(rule), 0);
       for (Lsn lsn = 1; lsn <= 100; ++lsn) {
         TestPush push;
