@@ -89,6 +89,8 @@ class CpuGroup:
         if (members, timeout) not in known:
             try:
                 known[members, timeout] = CpuGroup(members, timeout)
+            except FailedPrecondition:  # also a RuntimeError
+                raise
             except RuntimeError as error:
                 raise Unavailable(
                     f"Gloo has failed: {error}",
@@ -108,6 +110,10 @@ class CpuGroup:
         tensor = torch.tensor(values, dtype=torch.float64, device="cpu")
         combine = torch.add if is_sum else torch.maximum
         return list(self._all_reduce(tensor, combine).tolist())
+
+    def sum(self, tensor: Tensor) -> Tensor:
+        """Returns the sum of contiguous CPU tensors of one shape and type."""
+        return self._all_reduce(tensor, torch.add)
 
     def gather(self, value: T) -> list[T]:
         """Returns the values of all members. Tensors must be on the CPU."""

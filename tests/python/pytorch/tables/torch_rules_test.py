@@ -109,7 +109,8 @@ def test_weight_decay_equals_pytorchs_and_pulls_no_row(cluster, start, kind):
     make = partial(kind, lr=0.05, weight_decay=0.3)
     model, optimizer = start(make)
     with optimizer:
-        assert count_pulls(cluster, model, optimizer, STEPS) == 0
+        train(model, optimizer, STEPS[:1])  # it reads the model's records
+        assert count_pulls(cluster, model, optimizer, STEPS[1:]) == 0
         assert_close(train(model, optimizer, []), in_pytorch(make))
 
 
@@ -412,3 +413,17 @@ def test_a_placeholder_without_a_rule_is_refused(start, kind, options, message):
     kind = getattr(pytest.importorskip("torchrec.optim"), kind)
     with pytest.raises(paramo.InvalidArgument, match=message):
         start(partial(kind, **options))
+
+
+class ForeignOptimizer:
+    """Like fastai's, it has parameter groups but is not one of PyTorch."""
+
+    def __init__(self, parameters):
+        self.param_groups = [{"params": list(parameters), "lr": 0.1}]
+        self.state = {}
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+def test_an_optimizer_of_another_library_is_refused(start, dense):
+    with pytest.raises(paramo.InvalidArgument, match="one of torch.optim"):
+        start(ForeignOptimizer, dense=dense)

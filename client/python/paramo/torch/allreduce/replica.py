@@ -12,7 +12,6 @@ from torch import Tensor, nn
 from paramo.model_state import ModelState, assign
 from paramo.torch.allreduce import dormant
 from paramo.torch.allreduce.buckets import Buckets
-from paramo.torch.allreduce.last_step import LastStep
 from paramo.torch.data.position import Position
 from paramo.torch.messages import invalid
 from paramo.torch.model.extras import with_own_options
@@ -52,8 +51,6 @@ class Replica:
         self.progress = run.progress
         self.extras = list(run.extras.values())
         self.epochs = run.epochs
-        self.drift = run.drift
-        self.exports = run.exports
         self._given = len(self.extras)  # the placement may add its own
         self.buckets: Buckets | None = None
         self.anchors: list[Tensor] = []  # with local steps, only these agree
@@ -70,7 +67,7 @@ class Replica:
             if tensor not in self._positions
         }
         self.earlier_buffers: dict[str, Tensor] = {}
-        self.last_step = LastStep(self.parameters, run.pipeline.tables)
+        self.last_step = run.last_step
         for group in self.optimizer.param_groups:
             self.check_group(group)
 
@@ -150,8 +147,6 @@ class Replica:
             }
         if self.buckets and (factors := self.buckets.factors()):
             training["factors"] = factors
-        if (steps := self.drift.rate_steps(self.progress.steps)) is not None:
-            training["rate_steps"] = steps
         if self.dormant.moments:
             training[dormant.KEY] = self.dormant.moments
         agreed = self.buffers if in_step else overflowed(tensors, self.buffers)
@@ -190,13 +185,11 @@ class Replica:
             self.parameters[index].requires_grad_(trained)
         self._load_extras(training["extras"])
         self.epochs.start = training.get("epoch_start")
-        self.drift.load(training.get("rate_steps"))
         if self.buckets is not None and moments and "factors" in training:
             self.buckets.arrange(self.buckets.trained())
             self.buckets.load_factors(training["factors"])
         self.progress.assign(Position(**training["progress"]))
         self.last_step.note_state()
-        self.exports.accept_writes()
 
     def renewed(self, training: Any) -> Any:
         """Returns a save's training state as a new run takes it.
@@ -227,7 +220,6 @@ class Replica:
             dormant.KEY: dormant.beyond(training, len(options["param_groups"])),
             "extras": extras,
             "epoch_start": None,
-            "rate_steps": None,
             "trained": [p.requires_grad for p in self.parameters],
             "progress": asdict(Position(**training["progress"]).renewed()),
         }

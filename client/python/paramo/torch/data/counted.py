@@ -12,8 +12,8 @@ from paramo.torch.data.ledger import Keeper
 from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Epoch, Pace
 from paramo.torch.data.position import Position
-from paramo.torch.data.seek import PATIENCE_SECONDS, Seek
-from paramo.torch.messages import warn
+from paramo.torch.data.seek import PATIENCE_SECONDS
+from paramo.torch.messages import invalid, warn
 
 
 class CountedLoader:
@@ -45,6 +45,8 @@ class CountedLoader:
         """Called for every loop. The count and the ledger ignore each other."""
         progress = self._progress
         self.unstepped = 0
+        if loop.reading.starts_anew:
+            progress.batch = 0
         if self._has_looped:
             return
         self._has_looped = True
@@ -68,16 +70,9 @@ class CountedLoader:
         self._check_size(loaders.batch_size_of(loop.loader))
         self._check_length(loaders.length_of(loop.loader), is_late)
         start = progress.batch
-        sampler = loaders.index_sampler_of(loop.loader)
-        is_share = self.may_be_share or getattr(sampler, "num_replicas", 1) > 1
-        if is_late and start and is_share and self._rank is None:
-            warn(
-                f"this worker joins epoch {epoch} without $RANK or rank=, so "
-                "a loader that divides the data by rank may have a peer's "
-                "share and repeat its batches. Give it the rank of the worker "
-                "that it replaces, or use a paramo.torch.Sampler"
-            )
-        batches = _seek(loop.loader, start, epoch, pace, is_late)
+        if is_late and start and self._rank is None:
+            self._check_share(loop.loader, epoch)
+        batches = _seek(loop, progress, epoch, pace, is_late)
         # A joiner does not chase the batches that the run took meanwhile.
         index = max(start, progress.batch)
         lists = iter(lambda: list(itertools.islice(batches, each)), [])
@@ -98,6 +93,21 @@ class CountedLoader:
             self._progress.workers = self._size
         self.unstepped = 0
 
+    def _check_share(self, loader: Any, epoch: int) -> None:
+        """Checks the loader of a worker that joins without a known rank."""
+        problem = (
+            f"this worker joins epoch {epoch} without $RANK or rank=, so a "
+            "loader that divides the data by rank may have a peer's share"
+        )
+        hint = (
+            "give it the rank of the worker that it replaces, or use a "
+            "paramo.torch.Sampler"
+        )
+        if getattr(loaders.index_sampler_of(loader), "num_replicas", 1) > 1:
+            raise invalid(problem, hint)
+        if self.may_be_share:
+            warn(f"{problem}; {hint}")
+
     def _check_length(self, length: int, is_late: bool) -> None:
         """A late worker may have a share that no peer has had."""
         progress = self._progress
@@ -115,6 +125,7 @@ class CountedLoader:
         before = self._progress.batch_size
         if progress.batch and before not in (0, batch_size):
             loaders.warn_of_batch_size(progress.epoch, before, batch_size)
+            progress.batch = 0
         progress.batch_size = batch_size
         if progress.batch and progress.workers not in (0, self._size):
             loaders.warn_of_workers(
@@ -124,11 +135,14 @@ class CountedLoader:
 
 
 def _seek(
-    loader: Any, count: int, epoch: int, pace: Pace, is_late: bool
+    loop: Loop, progress: Position, epoch: int, pace: Pace, is_late: bool
 ) -> Iterator[Any]:
-    if count:
-        loaders.warn_if_shuffled(loader)
-    seek = Seek(loader, count)
+    reading = loop.reading
+    count = progress.batch
+    if count and not reading.knows_order:
+        loaders.warn_if_shuffled(loop.loader)
+    loader, start = reading.reopen(count, lambda: progress.batch)
+    seek = reading.seek(loader, count - start)
     wait = PATIENCE_SECONDS if is_late else None
     while (batches := seek.result(wait)) is None:
         wait = 0

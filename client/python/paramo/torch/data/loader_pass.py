@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from torch import Tensor
 
-from paramo.torch.messages import warn
+from paramo.torch.messages import NEW_RUN, invalid, warn
 from paramo.torch.model.values import decode, encode
 from paramo.torch.private import tree_leaves
 from paramo.torch.step.batch_tensors import tensors_of
@@ -116,15 +116,15 @@ class LoaderPass:
                 self._verify(batch)
             is_recent = offset >= self._trained - 1
             if is_recent if self.has_state else offset <= 2:
-                now = _checksums(batch)
+                now = checksums(batch)
                 self._note(offset, sorted(now - before))
                 before = now
             yield batch
         if offset < self._trained:
-            warn(
-                f"the loader ended after {offset} batches, but {self._trained} "
-                "of this epoch were trained, so the rest of it is skipped. A "
-                "paramo.torch.Sampler keeps its position"
+            raise invalid(
+                f"the loader has ended after {offset} batches, but "
+                f"{self._trained} of this epoch were trained",
+                f"give this worker its earlier data. {NEW_RUN}",
             )
 
     def _note(self, offset: int, checks: list[int]) -> None:
@@ -137,7 +137,7 @@ class LoaderPass:
     def _verify(self, batch: Any) -> None:
         """One equal tensor suffices, since others may be random transforms."""
         checks = self._point.checks
-        if checks and _checksums(batch).isdisjoint(checks):
+        if checks and checksums(batch).isdisjoint(checks):
             warn(
                 "the loader continues in the middle of an epoch with other "
                 "batches than it had, so examples are skipped and repeated. "
@@ -162,7 +162,7 @@ class LoaderPass:
         return base64.b64encode(data).decode()
 
 
-def _checksums(batch: Any) -> set[int]:
+def checksums(batch: Any) -> set[int]:
     """Of the start of each CPU tensor, or else of the strings and integers."""
     parts = [
         x.flatten()[:_VALUES_MAX].double().numpy().tobytes()

@@ -6,11 +6,9 @@ import weakref
 from contextlib import ExitStack
 from typing import Any
 
-import torch
 from torch import nn
 
 from paramo.torch import private
-from paramo.torch.messages import warn
 from paramo.torch.run.placement import SavePlacement
 from paramo.torch.run.state import RunState
 from paramo.torch.table import selection
@@ -30,7 +28,6 @@ class ModuleHooks:
         self._state = state
         self._placement = placement
         self._names = state.model.parts.names
-        self._tensors = state.model.parts.tensors
         self._loaded = set[str]()
         self._tables = state.pipeline.tables
         model = state.model.module
@@ -43,12 +40,8 @@ class ModuleHooks:
             if keys := {k: self._names[x] for k, x in own if x in self._names}:
                 hook = WeakHook(self._count_parameters, keys)
                 cleanup.enter_context(private.add_load_hook(module, hook))
-            prefix = f"{plain_names[path]}.".lstrip(".")
-            saved = (key for _, key in private.saved_tensors(module))
-            if keys := {
-                x: prefix + x for x in saved if prefix + x in self._tensors
-            }:
-                hook = WeakHook(self._note_tensors, weakref.ref(module), keys)
+            if private.saved_tensors(module):
+                hook = WeakHook(self._note_tensors, weakref.ref(module))
                 cleanup.enter_context(private.add_load_hook(module, hook))
         if state.records_origin:
             hook = WeakHook(self._after_save)
@@ -62,18 +55,8 @@ class ModuleHooks:
     def _before_load(self, _: Any, __: str, metadata: Any, *rest: Any) -> None:
         self._tables.role.admit(metadata.get(_ORIGIN))
         with ModelLoad.join(errors=rest[-1]) as load:
-            if not self._tables.names:
-                return
-            self._placement.join_load(load)
-        swaps = torch.__future__.get_swap_module_params_on_conversion()
-        plain = (x for x in self._names if type(x) is nn.Parameter)
-        trains = any(x.requires_grad for x in plain)
-        if metadata.get("assign_to_params_buffers") and trains and not swaps:
-            warn(
-                "load_state_dict(assign=True) replaces the dense parameters, "
-                "so the optimizer now trains only the tables. Leave out "
-                "assign=, or load before you create the optimizer"
-            )
+            if self._tables.names:
+                self._placement.join_load(load)
 
     def _count_parameters(
         self, keys: dict[str, str], state: Any, prefix: str, *_: Any
@@ -85,19 +68,18 @@ class ModuleHooks:
     def _note_tensors(
         self,
         module: weakref.ref[nn.Module],
-        keys: dict[str, str],
         state: Any,
         prefix: str,
         metadata: Any,
         *_: Any,
     ) -> None:
+        if (layer := module()) is None:
+            return
+        keys = (key for _, key in private.saved_tensors(layer))
         loaded = {x: state[prefix + x] for x in keys if prefix + x in state}
         assigns = bool(metadata.get("assign_to_params_buffers"))
-        if loaded and (owner := module()) is not None:
-            with self._state.exports.before_load(owner, loaded, assigns):
-                found = (self._tensors[keys[x]] for x in loaded)
-                if tensors := [x for x in found if x is not None]:
-                    self._placement.note_load(tensors)
+        if tensors := self._state.last_step.note_load(layer, loaded, assigns):
+            self._placement.note_load(tensors)
 
 
 class WeakHook:

@@ -13,10 +13,9 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.finite import SaveGuard
 from paramo.torch.registry import registry
 from paramo.torch.run.decision import Decision
-from paramo.torch.run.drift import RateDrift
 from paramo.torch.run.epochs import EpochSchedule
-from paramo.torch.run.exports import Exports
 from paramo.torch.run.job_listing import JobListing
+from paramo.torch.run.last_step import LastStep
 from paramo.torch.run.periodic import PeriodicSaves
 from paramo.torch.run.stop_request import StopRequest
 from paramo.torch.run.timing import Timing
@@ -84,8 +83,7 @@ class RunState:
     stop: StopRequest
     decision: Decision
     epochs: EpochSchedule
-    drift: RateDrift
-    exports: Exports
+    last_step: LastStep
 
     def model_runs(self) -> list[Any]:
         """Returns the model's open runs, one for each optimizer."""

@@ -10,7 +10,7 @@ import torch
 from torch import Tensor, nn
 
 from paramo.torch import private
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import invalid
 from paramo.torch.table import accumulate
 from paramo.torch.table.group_gradient import PlannedKeys, Share
 from paramo.torch.tensor import second_order
@@ -23,14 +23,6 @@ class TableSource(Source):
 
     name: str
     count: int | None
-
-
-def warn_of_placeholder() -> None:
-    warn(
-        "the weight of an embedding without num_embeddings, and any weight in "
-        "a collective, is a placeholder that does not reach the rows; use "
-        "init=, state_dict, load_state_dict, or the embedding's output"
-    )
 
 
 def _row_ids(index: Any) -> Tensor | None:
@@ -97,10 +89,15 @@ class TableWeight(Virtual, nn.Parameter):
                 f"the gradient has shape {list(value.shape)}",
                 f"assign one of shape {list(self.shape)}",
             )
+        elif value.any():
+            raise invalid(
+                f"the gradient of {self.source.name} has one row per used key, "
+                f"so it cannot take a tensor of shape {list(value.shape)}",
+                "assign a result of its own grad, or change the gradient of "
+                "the embedding's output",
+            )
         else:
             self.held = None
-            if value.any():
-                warn_of_placeholder()
         self.shown = value
         self.graph_inputs = ()
         if value is not None and not is_same:
@@ -239,9 +236,10 @@ class TableWeight(Virtual, nn.Parameter):
             self.source.count, keys, rows.to(self.device)
         ).tensor()
         if private.has_hooks(self) and not grad.source.is_exact:
-            warn(
-                "a hook on a table's weight does not see the gradient of "
-                "hashed keys; register it on the embedding's output"
+            raise invalid(
+                f"a hook on the weight of {self.source.name} cannot see the "
+                "gradient of hashed keys",
+                "register it on the embedding's output",
             )
         return grad if grad.source.is_exact else None
 
