@@ -221,7 +221,7 @@ def test_a_loss_is_reported_until_it_is_acknowledged(tmp_path):
     options = {"table_options": {"durability": "replicated"}}
 
     def losses_in_a_run(cluster, name, **options):
-        """Returns whether the start and the publish have warned."""
+        """Returns whether the start has warned, and the publish refused."""
         placement = name if name in PLACEMENTS else "servers"
         options["existing"] = "resume"
         with warnings.catch_warnings(record=True) as seen:
@@ -230,10 +230,12 @@ def test_a_loss_is_reported_until_it_is_acknowledged(tmp_path):
             at_start = len(seen)
             with optimizer:
                 step(model, optimizer)
-                optimizer.publish(tmp_path / "versions").result()
+                refusal = optimizer.publish(tmp_path / "versions").exception()
+                step(model, optimizer)
+                optimizer.publish(tmp_path / "versions", force=True).result()
         text = f"table {name}.rows.0 may have lost"
-        parts = seen[:at_start], seen[at_start:]
-        return [any(text in str(x.message) for x in part) for part in parts]
+        has_warned = any(text in str(x.message) for x in seen[:at_start])
+        return [has_warned, text in str(refusal)]
 
     def check(run, expected):
         with paramo.connect(nodes.address, timeout=60) as cluster:

@@ -225,6 +225,19 @@ class ModelStore:
         self.check_name()
         self.edit(ATTEMPT, add)
 
+    def note_failure(self, error: str | None) -> None:
+        """Makes a publish refuse the model, or with None accept it again."""
+
+        def replace(stored: bytes | None) -> bytes | None:
+            run = json.loads(stored) if stored else {}
+            if not run or run.pop("error", None) == error:
+                return None
+            return json.dumps(run | {"error": error} if error else run).encode()
+
+        if error:
+            self.check_name()
+        self.edit("run", replace)
+
     def await_turn(self, rank: int) -> None:
         """Spreads commits that all workers make at one step over time.
 

@@ -249,6 +249,7 @@ class RunOptimizer(torch.optim.Optimizer):
         keep: int | None = None,
         timeout: float = 600.0,
         allow_non_finite: Collection[str] = (),
+        force: bool = False,
     ) -> Publishing:
         """Makes the model's next version, of the step that has just ended.
 
@@ -269,7 +270,8 @@ class RunOptimizer(torch.optim.Optimizer):
 
         Raises:
             InvalidArgument: a malformed URL, metric, note or timeout.
-            FailedPrecondition: the model has no store yet, or training has
+            FailedPrecondition: the model has no store yet, or began anew
+                although it was to resume the store's versions, or training has
                 made its state non-finite, or one of several workers has changed
                 dense layers on the servers since the last step.
         """
@@ -290,9 +292,11 @@ class RunOptimizer(torch.optim.Optimizer):
             keep,
             make_default=True,
             allow_non_finite=allow_non_finite,
+            force=force,
         )
         request.drop_non_finite_metrics()
         request.allow_non_finite += state.guard.masks()
+        state.model.store.note_failure(None)  # this worker is still at work
         publishing = run.saver.publish(state.model, request, timeout)
         for name, value in request.metrics.items():
             # A version takes more names than the history, and longer ones.

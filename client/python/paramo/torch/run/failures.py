@@ -10,6 +10,7 @@ from paramo.errors import ParamoError
 from paramo.internal import Link
 from paramo.job import _describe_error, _is_failure
 from paramo.torch.run import attempts
+from paramo.torch.run.ending import OUTAGES
 from paramo.torch.run.label import RunFinished
 from paramo.torch.run.state import RunState
 
@@ -19,6 +20,8 @@ def leaving(state: RunState, error: BaseException | None) -> Iterator[None]:
     """Surrounds the code in which a worker leaves its job or its listing."""
     attempts.note_error(state, error)
     has_failed = _is_failure(error)
+    if has_failed and not isinstance(error, OUTAGES):
+        _store_failure(state, _describe_error(error))
     job = state.listing.find_entered() if has_failed else None
     if job:  # it gets the run's name only at the first step
         state.timing.use(job)
@@ -40,6 +43,13 @@ def report_abandoned(state: RunState, error: BaseException | None) -> None:
         if state.policy.has_tables and (member := Link(state.cluster).member):
             member.abandon(error)
         state.listing.close(error)
+
+
+def _store_failure(state: RunState, error: str) -> None:
+    """Keeps `paramo model publish` from taking what this worker has trained."""
+    if state.model and state.pipeline.steps.count and not state.cluster.closed:
+        with contextlib.suppress(ParamoError):  # the program gets its own error
+            state.model.store.note_failure(error)
 
 
 def _report_end(state: RunState, error: str) -> None:

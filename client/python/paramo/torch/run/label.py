@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 import time
 from collections.abc import Callable
 from typing import Any
@@ -48,6 +49,7 @@ class Label:
 
     Attributes:
         first_step: the model's step when the run began.
+        run_id: names the run in the history; 0 if the model has none for it.
         has_stepped: this optimizer had taken a step in the run at `load`.
         published_step: that of the last version that this worker has begun.
     """
@@ -64,6 +66,7 @@ class Label:
         self._heartbeat = heartbeat
         self._optimizer = optimizer
         self.first_step = 0
+        self.run_id = 0
         self.has_stepped = False
         self.published_step: int | None = None
         self._started_at = time.monotonic()
@@ -147,6 +150,7 @@ class Label:
             if entry is None:
                 entry = {"name": self.text, "first_step": steps}
                 entry |= {"finished": False, "optimizers": []}
+                entry["id"] = secrets.randbits(63) | 1
                 listed.append(entry)
             if self.is_first:
                 entry["first_step"] = steps
@@ -158,6 +162,7 @@ class Label:
         """Returns whether the run is listed."""
         if entry := self._find(runs.read(self._store)):
             self.first_step = entry["first_step"]
+            self.run_id = entry.get("id", 0)
             self.has_stepped = self._optimizer in entry["optimizers"]
         return entry is not None
 

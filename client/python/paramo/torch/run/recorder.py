@@ -131,6 +131,9 @@ class RunRecorder:
             self._is_marked = bool(run["launch"])
             self._is_recorded = True
             run["script"] = self.script.effective
+            plan = self._state.decision.plan
+            if plan.action is Action.START and plan.facts.existing == "resume":
+                run["anew"] = self._store.name  # see publish_checks.h
             self._store.write(self._heartbeat.record(), run=run)
 
     def after_start(self, team: Team) -> None:
@@ -143,7 +146,9 @@ class RunRecorder:
             self.label.load()
             self._first_step = self.label.first_step
             timing, begins_run = self._state.timing, not self.label.has_stepped
-            timing.name = timing.name._replace(begins_run=begins_run)
+            timing.name = timing.name._replace(
+                begins_run=begins_run, id=self.label.run_id
+            )
         has_written = self._plan and self._plan.action in _WRITING
         if self.label or has_written or self._state.policy.saves_together:
             self._announce(team)
@@ -163,6 +168,7 @@ class RunRecorder:
             if self._state.model and team().size > 1:
                 check_shareable(self._state.model.module)
             with self._store.records.reusing():
+                self._store.note_failure(None)
                 if self.label:
                     self._mark_step(self.label, not team().own_rank)
                 if self._attempt:
@@ -204,6 +210,8 @@ class RunRecorder:
         """
         ends = bool(self._state.model and self._state.model.may_finish)
         note_close(self._store)
+        if ends and not self._state.cluster.closed:
+            self._store.note_failure(None)  # of a peer, which it has outlasted
         if not ends:
             text = "this process took no step, so it does not finish the run"
             self.left_unfinished = Cancelled(text)

@@ -33,6 +33,7 @@ class RunName(NamedTuple):
     model: str
     label: str
     begins_run: bool = False  # no earlier start of the run has taken a step
+    id: int = 0  # that the model stores for a run with a label
 
 
 class Timing:

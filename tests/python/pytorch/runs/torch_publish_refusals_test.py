@@ -1,0 +1,71 @@
+"""A publish refuses a failed run, and a model that was lost."""
+
+import pytest
+
+import paramo
+from paramo.errors import FailedPrecondition
+
+torch = pytest.importorskip("torch", minversion="2.5")
+from torch import nn  # noqa: E402
+
+import paramo.torch as remote  # noqa: E402
+
+placements = pytest.mark.parametrize("dense", ["servers", "allreduce"])
+
+
+def train(cluster, name, dense, run, then, existing="resume"):
+    model = nn.Sequential(nn.Embedding(10, 4), nn.Linear(4, 1))
+    plain = torch.optim.Adagrad(model.parameters())
+    with remote.distribute(
+        model,
+        plain,
+        cluster,
+        name=name,
+        dense=dense,
+        run=run,
+        existing=existing,
+    ) as optimizer:
+        optimizer.zero_grad()
+        model(torch.tensor([3, 5])).sum().backward()
+        optimizer.step()
+        then(optimizer)
+
+
+@placements
+def test_a_lost_model_is_not_published_as_its_next_version(
+    cluster, name, tmp_path, dense
+):
+    def publish(optimizer, **options):
+        optimizer.publish(tmp_path, **options).result()
+
+    versions = paramo.Versions(name, tmp_path)
+    train(cluster, name, dense, "mon", publish)
+    cluster.models.delete(name)
+    with pytest.raises(FailedPrecondition, match="began anew.*force=True"):
+        train(cluster, name, dense, "tue", publish)
+    cluster.models.delete(name)
+    cluster.models.resume(name, "latest", store=tmp_path)
+    train(cluster, name, dense, "tue", publish)
+    cluster.models.delete(name)
+    train(cluster, name, dense, "wed", lambda x: publish(x, force=True))
+    cluster.models.delete(name)
+    train(cluster, name, dense, "thu", publish, existing="reset")
+    assert [x.step for x in versions.list()] == [1, 2, 1, 1]
+
+
+@placements
+@pytest.mark.parametrize("run", [None, "mon"])
+def test_a_failed_run_is_published_only_by_force_or_after_a_repeat(
+    cluster, name, tmp_path, dense, run
+):
+    def fail(optimizer):
+        optimizer.checkpoint()
+        raise KeyError("price")
+
+    with pytest.raises(KeyError):
+        train(cluster, name, dense, run, fail)
+    with pytest.raises(FailedPrecondition, match="has failed: KeyError"):
+        cluster.models.publish(name, tmp_path / "a")
+    cluster.models.publish(name, tmp_path / "a", force=True)
+    train(cluster, name, dense, run, lambda _: None)
+    assert cluster.models.publish(name).step == 2
