@@ -6,7 +6,6 @@
 #include "absl/strings/match.h"
 #include "common/base/log.h"
 #include "common/features/cell_values.h"
-#include "common/features/list_cells.h"
 #include "common/text/unicode.h"
 
 namespace paramo {
@@ -22,6 +21,13 @@ static_assert(sizeof(EncodedProfile) == kEncodedProfileBytes);
 
 uint64_t HashOfText(absl::string_view text, const ExampleFormat& format) {
   return CellKey(/*column_key=*/0, text, format.key_version, /*literal=*/true);
+}
+
+// Matches ('a', 'b') and (1, 2), but not text such as (none) or (new, used).
+bool IsPrintedTuple(absl::string_view cell) {
+  return cell.size() >= 4 && cell.front() == '(' && cell.back() == ')' &&
+         absl::StrContains("'\"-0123456789", cell[1]) &&
+         absl::StrContains(cell, ',');
 }
 
 bool HasValidRange(const EncodedProfile& record) {

@@ -1,5 +1,6 @@
 #include "common/features/list_cells.h"
 
+#include <algorithm>
 #include <cmath>
 #include <cstdint>
 #include <type_traits>
@@ -53,10 +54,12 @@ std::optional<std::string> ConsumeBareItem(absl::string_view& rest,
   absl::string_view item = rest.substr(0, rest.find(','));
   item = item.substr(0, item.find(separator));
   rest.remove_prefix(item.size());
-  // NumPy and Spark print dots in place of the items that they leave out.
+  // NumPy and Spark print dots in place of the items that they leave out. A
+  // comma within parentheses, as in date(2013, 1, 1), separates no items.
   if (item.find_first_of("[]{}\"") != absl::string_view::npos ||
       absl::StartsWith(item, "'") || absl::StartsWith(item, "...") ||
-      absl::StrContains(item, " ...")) {
+      absl::StrContains(item, " ...") ||
+      std::ranges::count(item, '(') != std::ranges::count(item, ')')) {
     return std::nullopt;
   }
   return std::string(item);
@@ -79,21 +82,22 @@ std::optional<std::vector<std::string>> SplitBareList(
   return items;
 }
 
-}  // namespace
-
-bool IsPrintedTuple(absl::string_view cell) {
-  return cell.size() >= 4 && cell.front() == '(' && cell.back() == ')' &&
-         absl::StrContains("'\"-0123456789", cell[1]) &&
-         absl::StrContains(cell, ',');
+// Text such as (none) or (new, used) is no tuple.
+bool IsTuple(absl::string_view cell) {
+  const std::optional<std::string> list = RewriteTupleOrSet(cell);
+  return list.has_value() &&
+         ParseListLiteral(*list, ListSource::kExact, SIZE_MAX).ok();
 }
+
+}  // namespace
 
 bool IsListCell(absl::string_view cell, const ExampleFormat& format) {
   if (!format.reads_lists() || cell.size() < 2) return false;
   const char open = cell.front();
   const char close = cell.back();
-  if (!(open == '[' && close == ']') && !(open == '{' && close == '}') &&
-      !IsPrintedTuple(cell)) {
-    return cell == "()" || cell == kEmptyPythonSet;
+  if (open == '(') return IsTuple(cell);
+  if (!(open == '[' && close == ']') && !(open == '{' && close == '}')) {
+    return cell == kEmptyPythonSet;
   }
   // In [a]|[b], the brackets belong to the items.
   const absl::string_view first = cell.substr(0, cell.find(format.separator));
@@ -107,9 +111,13 @@ std::optional<std::vector<std::string>> ParseListCell(
   if (cell == kEmptyPythonSet) return items;
   absl::string_view inner = cell.substr(1, cell.size() - 2);
   absl::ConsumeSuffix(&inner, ",");  // as in a tuple of one item
-  const auto literals = ParseListLiteral(absl::StrCat("[", inner, "]"),
-                                         ListSource::kExact, SIZE_MAX);
+  const std::string list = absl::StrCat("[", inner, "]");
+  const auto literals = ParseListLiteral(list, ListSource::kExact, SIZE_MAX);
   if (!literals.ok()) return SplitBareList(inner, separator);
+  if (cell.front() == '[' && absl::StrContains(inner, '.') &&
+      !ParseListLiteral(list, ListSource::kUnknown, SIZE_MAX).ok()) {
+    return std::nullopt;
+  }
   items.reserve(literals->size());
   for (const Literal& item : *literals) items.push_back(TextOfLiteral(item));
   return items;

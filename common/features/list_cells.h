@@ -14,14 +14,12 @@
 
 namespace paramo {
 
-// Matches ('a', 'b') and (1, 2), but not text such as (none) or (new, used).
-bool IsPrintedTuple(absl::string_view cell);
-
 // Whether the model reads `cell`, which has no padding, as a list.
 bool IsListCell(absl::string_view cell, const ExampleFormat& format);
 
 // Returns the text of each item of a cell that IsListCell; that of a null is
-// empty. Returns nothing for a list that is nested, shortened or malformed.
+// empty. Returns nothing for a list that is nested, shortened or malformed, or
+// whose numbers NumPy may have rounded.
 std::optional<std::vector<std::string>> ParseListCell(
     absl::string_view cell, absl::string_view separator);
 

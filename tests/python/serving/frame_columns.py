@@ -95,11 +95,16 @@ COLUMNS = {
     "int_array": Column("m", IDS, pack=array_of("int64")),
     "bool_array": Column("m", [True, False], pack=array_of(bool)),
     "float_list": Column("m", [*FLOATS, 1 / 3], pack=list),
+    # Training refuses the text of this column and of `date_list`.
     "float_array": Column(
-        "m", [*FLOATS, 1 / 3], pack=array_of("float32"), remedy=as_json
+        "m",
+        [*FLOATS, 1 / 3],
+        pack=array_of("float32"),
+        formats=PARQUET,
+        remedy=as_json,
     ),
     "decimal_list": Column("m", DECIMALS, pack=list),
-    "date_list": Column("m", DAYS, pack=list, remedy=as_json),
+    "date_list": Column("m", DAYS, pack=list, formats=PARQUET, remedy=as_json),
 }
 ROLES = {"n": "numeric", "c": "categorical", "m": "multi_valued"}
 

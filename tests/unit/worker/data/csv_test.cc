@@ -357,6 +357,7 @@ TEST_F(CsvTest, AListHasTheItemsOfItsJoinedText) {
         {"[3.0, 17.5, None]", "3|17.5"},
         {"(3, 17)", "3|17"},
         {"('a',)", "a"},
+        {"(None, 'a')", "a"},
         {"{'a', 'b c'}", "a|b c"},
         {R"(["a,b","\u00e9"])", "a,b|é"},
         {R"({a,"b, \"c"})", R"(a|b, "c)"},
@@ -370,7 +371,8 @@ TEST_F(CsvTest, AListHasTheItemsOfItsJoinedText) {
     EXPECT_EQ(keys_, expected) << list;
   }
   Expect("y\tc\n1\t[a]|[a]", {"[a]"});
-  for (const char* list : {"[[1], [2]]", "[0 1 ... 8 9]", "{'a': 1}", "['a]"}) {
+  for (const char* list : {"[[1], [2]]", "[0 1 ... 8 9]", "{'a': 1}", "['a]",
+                           "[0.33333333 1.]", "[date(2013, 1, 1)]"}) {
     EXPECT_THAT(Refusal(absl::StrCat("y\tc\n1\t", list)),
                 HasSubstr("in column `c` is not a flat and complete list"));
   }
