@@ -5,6 +5,7 @@
 PyTorch moves the activations, and the servers run the optimizer. With 4 or 8
 processes, the servers also average the gradients of the 2 or 4 pipelines. After
 a failure, the same command resumes training. The data is synthetic.
+It needs PyTorch 2.7 or later.
 """
 
 import argparse
@@ -40,6 +41,11 @@ def make_batch(step: int) -> tuple[torch.Tensor, torch.Tensor]:
     return inputs, inputs[:, :4].argmax(dim=1)
 
 
+def loss_of(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+    """Returns a micro-batch's share of the batch's mean loss."""
+    return nn.functional.cross_entropy(logits, labels) / MICRO_BATCHES
+
+
 def train(name: str, steps: int) -> None:
     copies, extra = divmod(distributed.get_world_size(), STAGES)
     if extra or BATCH % (copies * MICRO_BATCHES):
@@ -50,7 +56,8 @@ def train(name: str, steps: int) -> None:
     stage = PipelineStage(
         module, index, STAGES, torch.device("cpu"), group=group
     )
-    schedule = Schedule1F1B(stage, MICRO_BATCHES, nn.CrossEntropyLoss())
+    # A worker may not change its own gradients, so the loss has the scale.
+    schedule = Schedule1F1B(stage, MICRO_BATCHES, loss_of, scale_grads=False)
 
     # A round averages over all workers of a job, so each stage has its own.
     name = f"{name}-{index}"
@@ -75,7 +82,7 @@ def train(name: str, steps: int) -> None:
             if step == job.step:
                 optimizer.step(examples=len(labels))
             if losses and copy == 0 and step % 20 == 0:
-                print(f"step {step}: loss {torch.stack(losses).mean():.4f}")
+                print(f"step {step}: loss {torch.stack(losses).sum():.4f}")
         distributed.barrier()  # no stage's job ends before all are finished
 
 
