@@ -363,7 +363,9 @@ def test_a_load_reaches_the_cluster_whole_or_not_at_all(start, client, name):
 
 # By the tables of the first day: the size, the options and the error.
 SLIPS = {
-    (): [(5, {"existing": "resume", "tables": "items"}, "as a dense parameter")],
+    (): [
+        (5, {"existing": "resume", "tables": "items"}, "as a dense parameter")
+    ],
     ("items",): [
         (5, {"existing": "resume", "tables": []}, "as a table"),
         (4, {"existing": "resume"}, "has 4 rows"),
