@@ -262,7 +262,7 @@ def test_the_launchers_workers_train_together(
 def test_a_launched_worker_may_train_alone(start, monkeypatch):
     monkeypatch.setenv("WORLD_SIZE", "2")
     with (run := start(None, workers=1)).optimizer:
-        run.train(BATCHES).assert_has(BATCHES)
+        run.train(run.optimizer.batches(BATCHES)).assert_has(BATCHES)
 
 
 def test_torchrun_restarts_a_run_but_does_not_repeat_it(

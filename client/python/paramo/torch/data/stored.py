@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import os
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
@@ -104,11 +103,6 @@ class StoredKeeper(Keeper):
 
     def check_policy(self) -> None:
         member = self._link.member
-        if member is None and os.getenv("WORLD_SIZE", "1") != "1":
-            raise invalid(
-                "several workers take batches without a job",
-                "pass sync=paramo.BSP() or paramo.Async(), and workers=",
-            )
         if member and member.drops_steps:
             raise invalid(
                 f"sync {member.policy} drops late steps, so their batches "
