@@ -310,7 +310,7 @@ def distribute(
             ),
             stored,
         )
-        starts_empty = per_table.choose_init(module, plain[path], extra)
+        starts_empty = per_table.choose_init(module, extra)
         rows = to_table(module, defer, cluster=cluster, name=stored, **extra)
         notice = None
         if module in configs and "storage" not in extra:

@@ -30,12 +30,12 @@ from paramo.torch.optimizers import scaling
 from paramo.torch.optimizers.base import RunOptimizer
 from paramo.torch.run import process
 from paramo.torch.run.label import label_of
-from paramo.torch.team import count_workers
 from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
 from paramo.torch.step import accelerated, clipping
 from paramo.torch.table import combined
 from paramo.torch.table.rows import by_handle
+from paramo.torch.team import count_workers
 
 _GROUP_OPTIONS = {"rank", "lease", "listen", "advertise", "insecure_listen"}
 

@@ -69,7 +69,7 @@ def check_rows_stay(module: Any, path: str, options: Mapping[str, Any]) -> None:
     )
 
 
-def choose_init(module: Any, path: str, options: dict[str, Any]) -> bool:
+def choose_init(module: Any, options: dict[str, Any]) -> bool:
     """Gives rows that are dropped or not yet admitted the module's scale.
 
     A table without limits needs it too, because it can get limits later.
