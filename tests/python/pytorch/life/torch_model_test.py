@@ -329,7 +329,9 @@ def test_resuming_with_a_part_missing_lists_what_exists(start, client, name):
 
 
 @pytest.mark.parametrize("sync", [None, paramo.BSP()])
-def test_weights_that_never_trained_give_way(start, sync):
+@pytest.mark.parametrize("rank", ["0", "1"])  # of a worker that trains alone
+def test_weights_that_never_trained_give_way(start, sync, rank, monkeypatch):
+    monkeypatch.setenv("RANK", rank)
     aborted = Shop()
     for parameter in aborted.parameters():
         nn.init.ones_(parameter)
@@ -392,18 +394,6 @@ def test_a_slip_on_the_second_day_loses_nothing(start, client, name, first):
         with pytest.raises(paramo.InvalidArgument, match=message):
             start(Shop(size), **options)
         torch.testing.assert_close(served(client, name), expected)
-
-
-def test_old_moments_with_resumed_weights_are_reported(start):
-    model = Shop()
-    with start(model) as optimizer:
-        moments = optimizer.state_dict()
-        train(model, optimizer)
-    model = Shop()
-    with start(model, existing="resume") as optimizer:
-        optimizer.load_state_dict(moments)
-        with pytest.warns(remote.DifferenceWarning, match="moments of a check"):
-            train(model, optimizer)
 
 
 @pytest.mark.filterwarnings("ignore:.*deprecated")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
@@ -160,9 +159,9 @@ class OnServers(Placement):
         self.dense.naming.load()
 
     def find_saved(self, plan: StartPlan) -> Saved | None:
-        if plan.action is Action.GIVE_WAY:  # only rank 0 outside a job uploads
+        if plan.action is Action.GIVE_WAY:  # only a lone worker uploads
             is_shared = Link(self._state.cluster).shared is not None
-            return Saved(is_shared or os.getenv("RANK", "0") != "0", False)
+            return Saved(is_shared, False)
         if not plan.keeps:
             return None
         # Dense layers that have never trained take the script's moments.

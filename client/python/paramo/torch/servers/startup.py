@@ -6,9 +6,7 @@ from torch import Tensor
 
 from paramo.internal import Link
 from paramo.row_state import State
-from paramo.torch import private
 from paramo.torch.data.stored import RECORD
-from paramo.torch.messages import warn
 from paramo.torch.model.adapt import has_rule
 from paramo.torch.run.plan import Action, Source, StartPlan, trained_model
 from paramo.torch.run.start import warn_of_untrained
@@ -39,7 +37,6 @@ class Startup:
         self._loaded: set[Rows] = set()  # the tables that the script has loaded
         self.holds_own = self.has_loaded_moments = self._resumed = False
         self._has_stepped = False
-        self._replaced_at: int | None = None  # see `_writes`
         self._moments: dict[Tensor, dict[str, State]] = {}
 
     def share_early_state(self) -> None:
@@ -114,13 +111,8 @@ class Startup:
         if self.holds_own:
             self._compare_own()
         else:
-            pull = dense.pull()
-            replaced = self._resumed and any(
-                remote.differs_from_base(values) for remote, values in pull
-            )
-            pull.accept()
+            dense.refresh()
             self._tables.bind()
-            self._replaced_at = self._writes() if replaced else None
         for parameter in dense.remotes if self._resumed else ():
             self._state.optimizer.state.pop(parameter, None)
         if not self.holds_own:
@@ -131,16 +123,6 @@ class Startup:
         if not self._has_stepped:
             self._dense.check_defined()
             self._has_stepped = True
-        writes = self._replaced_at
-        self._replaced_at = None
-        if writes is not None and self.has_loaded_moments:
-            if writes == self._writes():
-                warn(
-                    f"{self._state.name!r} resumed the cluster's weights, but "
-                    "has loaded the moments of a checkpoint. Pass "
-                    'existing="reset" to start from the checkpoint\'s weights '
-                    "too"
-                )
 
     def settle(self) -> None:
         """Uploads or discards the weights that `holds_own` refers to."""
@@ -176,10 +158,6 @@ class Startup:
         self.holds_own = has_rows or bool(self._dense.modified())
         if self.holds_own:
             warn_of_untrained(self._state.name)
-
-    def _writes(self) -> int:
-        """Grows when the program loads dense parameters."""
-        return sum(map(private.version, self._dense.remotes))
 
     def is_untrained(self) -> bool:
         """Whether the cluster has this model, exactly as it was uploaded.
