@@ -790,7 +790,11 @@ def test_a_hybrid_restart_warns_that_the_tables_are_ahead(address, name):
         assert "the tables are at step" in str(caught[0].message)
         with pytest.raises(paramo.InvalidArgument, match='dense="allreduce"'):
             paramo.torch.distribute(
-                model := Net(), sgd(model), cluster, name=name, existing="resume"
+                model := Net(),
+                sgd(model),
+                cluster,
+                name=name,
+                existing="resume",
             )
 
 
