@@ -51,7 +51,7 @@ class Update(StepPlacement):
         self._iteration = team.member.saves.iteration
         self.checks = LoopChecks()
         self.has_batch = True
-        self._has_mean_rows = False  # since the last step
+        self.has_mean_rows = False  # since the last step
         self._round: tuple[Request, Agenda | None] | None = None  # of `agree`
 
     def watch_optimizers(self, cleanup: contextlib.ExitStack) -> None:
@@ -69,8 +69,8 @@ class Update(StepPlacement):
         backward = self._backward
         job = self._member.job
         self._team.check_open()
-        has_mean = self._has_mean_rows
-        self._has_mean_rows = False
+        has_mean = self.has_mean_rows
+        self.has_mean_rows = False
         if job and self._team.size > 1 and not has_mean:
             tables = self._state.pipeline.tables
             if gradient.any_modified(tables.all_gradients()):
@@ -202,7 +202,7 @@ class Update(StepPlacement):
         own = weight, pipeline.share() if weight else ({}, [])
         if ranks := self._team.gather(own):
             pipeline.set_mean([x[1] for x in ranks], [x[0] for x in ranks])
-        self._has_mean_rows = True
+        self.has_mean_rows = True
 
     def _average_again(self, has_gradients: bool) -> Verdict:
         self._backward.reduce()

@@ -43,7 +43,6 @@ class HybridOptimizer(ReplicatedOptimizer):
         has_tables=True,
         repeats_closure=False,
     )
-    _paramo_averaged_at = -1  # the step of the last `average_gradients`
 
     def __init__(
         self,
@@ -116,7 +115,6 @@ class HybridOptimizer(ReplicatedOptimizer):
         are those of `weigh`; `examples` is accepted as in `step`.
         """
         self._paramo_run.placement.update.average_rows()
-        self._paramo_averaged_at = self._paramo_run.pipeline.steps.count
 
     def clip_grad_norm_(
         self,
@@ -138,7 +136,7 @@ class HybridOptimizer(ReplicatedOptimizer):
         tables = run.pipeline.tables.gradients().values()
         dense = clipping.dense_gradients(run.state.optimizer)
         of_tables = clipping.own_norm(tables, [], order)
-        if self._paramo_averaged_at != run.pipeline.steps.count:
+        if not run.placement.update.has_mean_rows:
             workers = team.weighted_values(of_tables)
             of_tables = clipping.norm_of_mean(workers, order)
         of_dense = clipping.own_norm([], dense, order)
