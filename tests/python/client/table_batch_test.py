@@ -207,7 +207,7 @@ def test_a_new_table_is_scanned_if_a_peer_may_have_trained_it(
 ):
     def scans(label):
         before = listings(nodes)
-        with trained(admin, label, make_model(3)):
+        with trained(admin, label, make_model(3), workers=1):
             return (listings(nodes) - before) / len(nodes.servers)
 
     alone = scans(f"{name}-alone")
