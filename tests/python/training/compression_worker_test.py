@@ -36,8 +36,9 @@ def test_weights_stay_near_the_reference(job, strategy, method, options):
     exact = job.finish(job.start("--reference", count=1))
     error = max(abs(weights[key] - exact[key]).max() for key in exact)
     # Two of 16 pixels decide the label. Sign moves all weights of a block
-    # equally fast, so theirs lag behind.
-    assert 5e-7 < error < (0.2 if method == "sign" else 0.03)
+    # equally fast, so theirs lag behind. Top-k sends a bias in bursts, which
+    # show in its momentum.
+    assert 5e-7 < error < {"sign": 0.2, "topk:0.2": 0.06}.get(method, 0.03)
 
 
 @with_residuals
