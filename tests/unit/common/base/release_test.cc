@@ -14,8 +14,8 @@ using ::testing::EndsWith;
 using ::testing::HasSubstr;
 
 TEST(ReleaseTest, ParsesTheBuildsOfServersAndClients) {
-  for (const char* build : {"paramo 0.10.0", "paramo 0.10.3 a1b2c3d",
-                            "paramo client 0.10.0"}) {
+  for (const char* build :
+       {"paramo 0.10.0", "paramo 0.10.3 a1b2c3d", "paramo client 0.10.0"}) {
     EXPECT_EQ(ParseBuild(build), (Release{0, 10})) << build;
   }
   EXPECT_LT(ParseBuild("paramo 0.9.0"), ParseBuild("paramo 0.10.0"));
