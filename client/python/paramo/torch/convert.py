@@ -234,6 +234,11 @@ def distribute(
         return cast(
             DistributedOptimizer, accelerated.insert(optimizer, wrap, options)
         )
+    if hasattr(optimizer, "_paramo_run"):
+        raise invalid(
+            "this optimizer is the result of an earlier call of distribute",
+            "pass a new optimizer of torch.optim",
+        )
     foreign.check_model(model, dense)
     cluster = cluster or default_cluster()
     process.prepare(cluster, name, options["run"], optimizer, timeout, existing)

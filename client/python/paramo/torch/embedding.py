@@ -264,8 +264,9 @@ def _unsigned(ids: Any) -> Any:
 
 def _replaced() -> Exception:
     return invalid(
-        "a table's weight cannot be replaced or tied",
-        "use load_state_dict, or keep torch.nn's module",
+        "a table's weight cannot be replaced, tied or pruned with a mask",
+        "change it in place under no_grad, as with weight.copy_(values) or "
+        "weight.mul_(mask); use load_state_dict; or keep torch.nn's module",
     )
 
 

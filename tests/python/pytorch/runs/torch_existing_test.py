@@ -89,6 +89,51 @@ def test_a_rerun_cell_needs_existing_or_its_label(start, label):
         run.train(BATCHES[3:]).assert_has(BATCHES)
 
 
+def small_model():
+    torch.manual_seed(0)
+    return torch.nn.Sequential(torch.nn.Embedding(4, 2), torch.nn.Linear(2, 1))
+
+
+def adagrad(model):
+    return torch.optim.Adagrad(model.parameters(), 0.1)
+
+
+def take_steps(model, optimizer):
+    for _ in range(2):
+        optimizer.zero_grad()
+        model(torch.arange(3)).square().sum().backward()
+        optimizer.step()
+    return {key: x.clone() for key, x in model.state_dict().items()}
+
+
+def test_a_second_start_does_not_undo_a_new_head(client, name):
+    model = small_model()
+    start = functools.partial(remote.distribute, cluster=client, name=name)
+    take_steps(model, first := start(model, adagrad(model)))
+    model[1] = torch.nn.Linear(2, 1)
+    expected = model[1].weight.detach().clone()
+    with refused(r"(?s)1\.weight.*close\(\)"):
+        start(model, adagrad(model), existing="adapt")
+    first.close()
+    with pytest.raises(paramo.InvalidArgument, match="a new optimizer"):
+        start(model, first, existing="adapt")
+    with pytest.raises(paramo.InvalidArgument, match="is closed"):
+        first.publish("store")
+    with start(model, adagrad(model), existing="adapt"):
+        torch.testing.assert_close(model[1].weight.detach(), expected)
+
+
+def test_folds_may_reuse_one_module(client, name):
+    expected = take_steps(model := small_model(), adagrad(model))
+    model = small_model()
+    for _ in range(3):
+        model.load_state_dict(small_model().state_dict())
+        with remote.distribute(
+            model, adagrad(model), client, name=name, existing="reset"
+        ) as optimizer:
+            torch.testing.assert_close(take_steps(model, optimizer), expected)
+
+
 def test_an_optimizer_without_a_model_needs_existing(client, name):
     def wrap(_, plain, scheduler, **options):
         return remote.DistributedOptimizer(plain, client, name=name, **options)

@@ -275,10 +275,16 @@ class RunOptimizer(torch.optim.Optimizer):
         """
         run = self._paramo_run
         state = self._paramo_run.state
-        if not (state.model and (run.is_open or state.policy.saves_together)):
+        if not state.model:
             raise invalid(
-                "only an open optimizer with a model can publish",
-                "pass model=, or call cluster.models.publish",
+                "only an optimizer with a model can publish",
+                "pass model=, or call distribute",
+            )
+        if not (run.is_open or state.policy.saves_together):
+            raise invalid(
+                "the optimizer is closed, so it cannot publish",
+                "call publish() before close(), or publish the stored model "
+                "with cluster.models.publish",
             )
         if not (isinstance(timeout, int | float) and timeout > 0):
             raise invalid(f"timeout is {timeout!r}", "pass seconds above 0")

@@ -13,13 +13,14 @@ from torch import Tensor
 from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
-from paramo.errors import Cancelled
+from paramo.errors import Cancelled, FailedPrecondition
 from paramo.internal import Link
 from paramo.job import Job
 from paramo.torch import open_runs
 from paramo.torch.messages import invalid
 from paramo.torch.open_runs import Reason
 from paramo.torch.registry import registry
+from paramo.torch.run.save_facts import Change
 from paramo.torch.run.state import RunState
 from paramo.torch.table import placeholder
 
@@ -62,6 +63,7 @@ def make_room(
 
     Raises:
         InvalidArgument: `optimizer` trains another part of that run's module.
+        FailedPrecondition: a resume would undo changes to that module.
     """
     for run in reversed(open_runs.started_at(place_of(cluster))):
         state = run.state
@@ -83,6 +85,8 @@ def make_room(
                     "dense layers on the workers, pass it in state= instead",
                 )
         elif must_end or (state.model and state.cluster is cluster):
+            if not (resets or has_lost):
+                _check_stored(state, optimizer)
             # A group's job has the clock of its saves, so only a reset ends it.
             is_last = resets and not has_lost and run.placement.team.size == 1
             continues = state.label or (is_group and not is_last)
@@ -127,6 +131,26 @@ def _keep_job(cluster: Cluster) -> None:
     if member and member.job in shared.job_users and not shared.kept_job:
         shared.job_users[member.job] += 1
         shared.kept_job = member.job
+
+
+def _check_stored(state: RunState, optimizer: Optimizer) -> None:
+    """Refuses to resume a module whose open run has not stored its changes."""
+    model = state.model
+    last_step = state.last_step
+    if not (model and model.dense != "external" and last_step.steps):
+        return
+    if parameters_of(optimizer).isdisjoint(model.module.parameters()):
+        return
+    with last_step.storable():
+        changes = last_step.describe(last_step.bases())
+    if changes.differ and changes.kind > Change.USUAL:
+        raise FailedPrecondition(
+            f"the module's {', '.join(changes.written)} changed after the last "
+            "step of its open optimizer, and a resume would undo that",
+            action=f"start a run of {state.name}",
+            hint="first call close() on that optimizer, which stores the "
+            'change, or pass existing="reset"',
+        )
 
 
 def _trains_other_part(state: RunState, optimizer: Optimizer) -> bool:

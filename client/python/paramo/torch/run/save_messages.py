@@ -30,13 +30,14 @@ LOAD_OVERTAKEN = (
 _ROWS = "; the tables hold the rows that any worker wrote last"
 _CAUSE = (
     "The stored model keeps the names, shapes and types with which it was "
-    "trained, so it cannot hold a narrowing cast, quantization, fusing, or a "
-    "new or removed tensor"
+    "trained, so it cannot hold a narrowing cast, quantization, fusing, a new "
+    "or removed tensor, or a module that replaces a table"
 )
 _REMEDY = (
     "export a copy of the module, or export after close(). Make pruning or a "
     "parametrization permanent with prune.remove or remove_parametrizations. "
-    "Add tensors before distribute, and give a cache persistent=False"
+    "Add tensors before distribute, and give a cache persistent=False. Change "
+    "a table in place, as with weight.copy_(values)"
 )
 
 

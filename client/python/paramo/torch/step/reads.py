@@ -186,7 +186,8 @@ def _replaced(name: str) -> NotFound:
         f"table {name} was dropped or replaced",
         action="look up rows",
         table=name,
-        hint="start the trainer again",
+        hint="start the trainer again. A reset replaces the tables of earlier "
+        "trials, so give each trial that you keep its own name=",
     )
 
 

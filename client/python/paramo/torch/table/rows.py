@@ -184,6 +184,8 @@ class Rows:
         """Takes it from its optimizer."""
         self.owner = lambda: None
         self.is_closed |= closes and self.spec.is_bounded
+        if self.is_closed:  # the next start's `existing=` decides the moments
+            self.checks.moments_loaded()
 
     def resume(self) -> None:
         """Keeps the cluster's rows, whatever the program has asked for."""
