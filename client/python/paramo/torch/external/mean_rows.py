@@ -28,12 +28,12 @@ class _Overlap(NamedTuple):
     Attributes:
         users: [own rows], the number of ranks that push each row.
         places: for each own row with several users, its index among such rows.
-        count: of the rows with several users, on all ranks together.
+        shared: the number of rows with several users, on all ranks together.
     """
 
     users: Tensor
     places: Tensor
-    count: int
+    shared: int
 
 
 class MeanRows:
@@ -99,8 +99,9 @@ class MeanRows:
         for values, mean in zip(self._values, placed, strict=False):
             values.copy_(mean)
         yield
-        for values, x in zip(self._values, placed[len(means) :], strict=True):
-            values.mul_(x)
+        factors = placed[len(means) :]
+        for values, factor in zip(self._values, factors, strict=True):
+            values.mul_(factor)
 
     def _find_overlaps(
         self, names: list[str], keys: list[Tensor]
@@ -126,7 +127,7 @@ class MeanRows:
         """Returns each table's sums of the rows with several users."""
         parts = []
         for rows, x in zip(hosts, self._overlaps, strict=True):
-            parts.append(rows.new_zeros(x.count, rows.shape[1]))
+            parts.append(rows.new_zeros(x.shared, rows.shape[1]))
             if self._pushes:
                 parts[-1][x.places] = rows[x.users > 1]
         flat = torch.cat([x.flatten() for x in parts])
