@@ -16,11 +16,12 @@ _CHECKPOINT = "torch.distributed.checkpoint"
 _CLIPPING = "torch.nn.utils.clip_grad."
 STATE_SETTERS = ("set_state_dict", "set_optimizer_state_dict")
 _LIGHTNING = ("lightning.", "lightning_fabric.", "pytorch_lightning.")
-_TRAINING_CALLS = {
-    "lightning.pytorch.trainer.trainer": "fit",
-    "pytorch_lightning.trainer.trainer": "fit",
-    "transformers.trainer": "train",
-}
+# A process that Lightning spawns begins below `fit`.
+_TRAINING_CALLS = (
+    ("lightning.pytorch.trainer.trainer", "fit", "_fit_impl"),
+    ("pytorch_lightning.trainer.trainer", "fit", "_fit_impl"),
+    ("transformers.trainer", "train"),
+)
 
 
 def is_within(package: str) -> bool:
@@ -34,6 +35,12 @@ def fsdp_shards() -> bool:
     """Inspects the stack only in a program that has a process group."""
     has_group = distributed.is_available() and distributed.is_initialized()
     return has_group and is_within("torch.distributed.fsdp")
+
+
+def module_of_new_ddp() -> nn.Module | None:
+    """Returns the module that DDP's running constructor wraps."""
+    ddp = nn.parallel.DistributedDataParallel.__module__
+    return _arguments_of(ddp, "__init__").get("module")
 
 
 def torchrec_shards() -> bool:
@@ -82,7 +89,7 @@ def is_lightning() -> bool:
 
 def framework_trains() -> bool:
     """Whether the training method of a framework's `Trainer` is running."""
-    return any(_arguments_of(*call) for call in _TRAINING_CALLS.items())
+    return any(_arguments_of(*call) for call in _TRAINING_CALLS)
 
 
 def scaler_in_step() -> tuple[Any, Any] | None:

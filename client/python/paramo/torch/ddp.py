@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+import contextlib
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
 import torch
 from torch import Tensor, distributed, nn
 from torch.nn.parallel import DistributedDataParallel
 
-from paramo.torch import private
+from paramo.torch import callers, private
 from paramo.torch.messages import invalid
 from paramo.torch.table.rows import by_handle
 
@@ -60,6 +61,44 @@ def ignore(module: nn.Module, tables: Collection[Tensor]) -> None:
             *names,
             *(f".{name}" for name in names),
         ]
+
+
+@contextlib.contextmanager
+def with_stand_in(model: nn.Module) -> Iterator[None]:
+    """Lets a wrapper take a model in which only tables train.
+
+    DDP refuses a model without a parameter to reduce, so its constructor sees
+    one more. That parameter never gets a gradient, and nothing is reduced.
+    """
+    vars(model)["named_modules"] = _StandIn(model)
+    try:
+        yield
+    finally:
+        vars(model).pop("named_modules", None)
+
+
+class _StandIn:
+    """Replaces `named_modules` on one module."""
+
+    def __init__(self, model: nn.Module) -> None:
+        self._model = model
+        self._holder = nn.Module()
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
+        model = self._model
+        holder = self._holder
+        yield from type(model).named_modules(model, *args, **kwargs)
+        if callers.module_of_new_ddp() is not model:
+            return
+        modules = type(model).named_modules(model)
+        held = [x for _, y in modules for x in private.saved_tensors(y)]
+        own = [tensors[key] for tensors, key in held]
+        trained = [p for p in own if p is not None and p.requires_grad]
+        if trained and not any(type(p) is nn.Parameter for p in trained):
+            device = trained[0].device
+            if not any(p.device == device for p in holder.parameters()):
+                holder.unused = nn.Parameter(torch.zeros(1, device=device))
+            yield "paramo_stand_in", holder
 
 
 def _active_wrapper_of(model: nn.Module) -> Any:

@@ -71,7 +71,7 @@ class Factors(nn.Module):
         return (self.users(ids[:, 0]) * self.items(ids[:, 1])).sum(1)
 
 
-def train_factors(address, name):
+def train_factors(address, name, options):
     model = Factors()
     optimizer = torch.optim.SGD(model.parameters(), 0.1)
     with contextlib.ExitStack() as stack:
@@ -81,18 +81,22 @@ def train_factors(address, name):
                 model, optimizer, cluster, name=name, dense="external"
             )
             stack.push(optimizer)
-        wrapped = model if name else DistributedDataParallel(model)
+        wrapped = DistributedDataParallel(model, **options)
         for ids in STEPS:
             optimizer.zero_grad()
             own = ids.chunk(2)[distributed.get_rank()]
             (wrapped(own) - 1).square().mean().backward()
             optimizer.step()
-        return dict(model.state_dict())
+        assert len(list(wrapped.parameters())) == 2
+        return dict(wrapped.state_dict())
 
 
-def test_a_model_of_only_tables_needs_no_ddp(ranks, address, name):
-    expected = ranks.run(2, train_factors, address, None)
-    found = ranks.run(2, train_factors, address, name)
+@pytest.mark.parametrize(
+    "options", [{}, {"find_unused_parameters": True}, {"static_graph": True}]
+)
+def test_ddp_takes_a_model_of_only_tables(ranks, address, name, options):
+    expected = ranks.run(2, train_factors, address, None, {})
+    found = ranks.run(2, train_factors, address, name, options)
     torch.testing.assert_close(found, expected)
 
 

@@ -13,6 +13,7 @@ from paramo._core import resumed_step
 from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.rules import BSP
+from paramo.torch import ddp
 from paramo.torch.data.ledger import Ledger
 from paramo.torch.data.receipts import recorded_steps
 from paramo.torch.data.stored import RECORD
@@ -205,6 +206,8 @@ class External(Placement):
         cleanup.enter_context(job)
         self._pace.keeper.meet(team)
         self._time_waits(cleanup)
+        if not any(x.requires_grad for x in self._model.parts.names):
+            cleanup.enter_context(ddp.with_stand_in(self._model.module))
         registry(state.cluster).pushes = self._pace.pushes
         found = ranks.run_on(team.layout.leader, self._read_progress)
         progress = state.progress
