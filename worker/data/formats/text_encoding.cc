@@ -12,7 +12,8 @@ std::optional<BadRow> CheckLineEncoding(absl::string_view line) {
       BadCause::kEncoding,
       absl::StrCat("the text is not UTF-8 at `", Readable(line.substr(bad), 12),
                    "`; convert the file with `iconv -f cp1252 -t utf-8` if it "
-                   "is Western European, or else name its own code page, such "
+                   "is Western European or continues a model that was trained "
+                   "on unconverted files, or else name its own code page, such "
                    "as cp1251 for Cyrillic")};
 }
 
