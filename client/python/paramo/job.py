@@ -19,7 +19,8 @@ import numpy.typing as npt
 
 from paramo.connection import Ack, Connection
 from paramo.errors import (Cancelled, DeadlineExceeded, FailedPrecondition,
-                           InvalidArgument, ParamoError, SchemaMismatch)
+                           InvalidArgument, NotFound, ParamoError,
+                           SchemaMismatch)
 from paramo.rules import Sync
 from paramo.step_meter import PHASES, Phase, StepMeter
 from paramo.trace import Trace
@@ -383,6 +384,9 @@ class Job:
         while True:
             try:
                 return self._cluster._core.join(self._spec)
+            except NotFound:  # a peer has deleted the job before this join
+                if waited > self._timeout:
+                    raise
             except SchemaMismatch as error:
                 if not (self._awaits_leases and re.search(
                         "differs: (workers|lease_ms): ", error.message)):

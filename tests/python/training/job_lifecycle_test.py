@@ -1,5 +1,7 @@
 """How jobs end, wait for peers, run again and are deleted."""
 
+import contextlib
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -207,3 +209,24 @@ def test_status_lists_only_recent_finished_jobs(address, cluster, name):
     shown = cli(address, "status")["jobs"]
     assert [job["job"] for job in shown if job["phase"] == "done"] == names[2:]
     assert summary(address, names[0])["phase"] == "done"
+
+
+def test_a_join_survives_a_deletion_of_its_new_job(address, cluster, name):
+    """Each worker of a reset deletes the failed job, and then joins."""
+    together = threading.Barrier(2)
+
+    def delete(peer, job):
+        together.wait()
+        for _ in range(3):
+            with contextlib.suppress(
+                paramo.NotFound, paramo.FailedPrecondition
+            ):
+                peer.delete_job(job)
+
+    with paramo.connect(address) as peer, ThreadPoolExecutor(1) as pool:
+        for number in range(10):
+            deleted = pool.submit(delete, peer, f"{name}-{number}")
+            together.wait()
+            with cluster.job(f"{name}-{number}") as job:
+                assert job.rank == 0
+                deleted.result()
