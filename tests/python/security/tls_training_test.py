@@ -117,7 +117,8 @@ def test_a_collective_link_needs_a_trainer_of_the_group(secure, tmp_path):
 
     def poll(state="WAITING"):
         return call(coordinator, "Rendezvous/PollGroup", order=1, state=state,
-                    member={"id": 7, "address": unused},
+                    member={"id": 7, "address": unused, "doubles": True,
+                            "build": f"paramo {paramo.__version__}"},
                     spec={"name": "ads.ring", "size": 2, "min_size": 1,
                           "max_size": 2, "lease_ms": 60_000}).generation
 
