@@ -52,9 +52,10 @@ def pulled_steps(local: paramo.LocalCluster) -> int:
     return int(rows) // STEP_ROWS
 
 
-@pytest.mark.parametrize("sync", ["async", "ssp:2"])
+# Under ssp, a later pull is sent only once an earlier push is acknowledged.
+@pytest.mark.parametrize(("sync", "steps"), [("async", 3), ("ssp:2", 1)])
 def test_emulated_kernels_overlap_with_the_next_pull(
-    tmp_path: Path, sync: str
+    tmp_path: Path, sync: str, steps: int
 ) -> None:
     common = " ".join(f"{key}:0.01" for key in range(2, STEP_ROWS))
     (tmp_path / "clicks.svm").write_text(
@@ -67,7 +68,7 @@ def test_emulated_kernels_overlap_with_the_next_pull(
         held_worker(job, local.address) as kernels,
     ):
         # The first lease has four batches, so each of these steps has a next.
-        for step in range(1, 4):
+        for step in range(1, steps + 1):
             assert kernels.recv(1), "the worker has exited"
             deadline = time.monotonic() + TIMEOUT_SECONDS
             while pulled_steps(local) <= step:
