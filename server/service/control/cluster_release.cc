@@ -39,8 +39,8 @@ absl::Status CheckClusterRelease(ClientExecutor& executor,
   v1::StatsReply stats;
   const grpc::Status asked =
       v1::Admin::NewStub(channel)->Stats(&context, v1::StatsRequest(), &stats);
-  const absl::Status status(static_cast<absl::StatusCode>(asked.error_code()),
-                            asked.error_message());
+  absl::Status status(static_cast<absl::StatusCode>(asked.error_code()),
+                      asked.error_message());
   if (absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status)) {
     return status;
   }

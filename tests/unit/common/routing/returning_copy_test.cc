@@ -114,6 +114,7 @@ TEST(ReturningCopyTest, TheManualHasTheSameTable) {
     cases.insert(&JudgeReturn(example.copy, example.shard));
   }
   std::vector<std::string> expected;
+  expected.reserve(cases.size());
   for (const ReturnCase* one : cases) {
     expected.push_back(std::string(one->name) + ": " + words.at(one->verdict));
   }
