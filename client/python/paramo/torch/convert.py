@@ -234,6 +234,11 @@ def distribute(
         return cast(
             DistributedOptimizer, accelerated.insert(optimizer, wrap, options)
         )
+    if hasattr(optimizer, "_paramo_run"):
+        raise invalid(
+            "this optimizer is the result of an earlier call of distribute",
+            "pass a new optimizer of torch.optim",
+        )
     foreign.check_model(model, dense)
     cluster = cluster or default_cluster()
     process.prepare(cluster, name, options["run"], optimizer, timeout, existing)
@@ -310,7 +315,7 @@ def distribute(
             ),
             stored,
         )
-        starts_empty = per_table.choose_init(module, plain[path], extra)
+        starts_empty = per_table.choose_init(module, extra)
         rows = to_table(module, defer, cluster=cluster, name=stored, **extra)
         notice = None
         if module in configs and "storage" not in extra:
