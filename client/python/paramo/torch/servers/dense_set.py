@@ -27,6 +27,7 @@ from paramo.torch.servers.parameter import (
 from paramo.torch.table import decay, translate
 from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Marks, WriteCheck
 from paramo.torch.table.translate import Group
+from paramo.torch.table.weight import TableWeight
 from paramo.torch.team import team_of
 from paramo.torch.tensor import foreach, transfer
 from paramo.torch.tensor.samples import GradientWatch
@@ -387,6 +388,8 @@ class DenseSet:
             scale = 1.0
             held = []
             for parameter in group["params"]:
+                if type(parameter) is TableWeight:  # faster than its hash
+                    continue
                 if (remote := self.remotes.get(parameter)) is None:
                     continue
                 if remote.rule != stored:
