@@ -1,6 +1,7 @@
 #include "server/coordinator/placement/repair_round.h"
 
 #include <algorithm>
+#include <compare>
 #include <functional>
 #include <tuple>
 #include <utility>
@@ -16,6 +17,25 @@ using Action = ReplicaAction::Kind;
 // Outdated copies are discarded only if all their replicas fit again by a clear
 // margin.
 constexpr double kDiscardFillMax = 0.9;
+
+// How well a server suits a missing replica. The least rank wins, and an
+// earlier field outweighs all later ones.
+struct RepairRank {
+  bool is_unawaited = false;  // the shard has no grace for it
+  bool is_held_down = false;
+  bool is_doubtful = false;
+  bool lacks_ordinary_room = false;  // the copy fits only because it is urgent
+  int replicas_in_zone = 0;
+  int negated_working_links = 0;  // to the shard's replicas
+  bool needs_checkpoint = false;  // it cannot catch up from the log
+  bool would_evict = false;
+  bool exceeds_share = false;
+  bool is_unplanned = false;
+  bool is_outside_copyset = false;
+  int replicas_held = 0;
+
+  auto operator<=>(const RepairRank&) const = default;
+};
 
 }  // namespace
 
@@ -239,15 +259,20 @@ std::optional<uint32_t> RepairRound::ChooseServer(ShardId shard) const {
   const auto rank = [&](uint32_t id) {
     const int held = ledger_.UseOf(id).replicas;
     const bool catches_up = ledger_.EstimateCatchUp(shard, id).has_value();
-    return std::tuple(
-        !facts_.graces.IsAwaited(id, shard),
-        facts_.now < cluster_.Of(id).held_down_until, IsDoubtful(set, id),
-        !catches_up && !ledger_.Admit(shard, id, CopyClaim::kOrdinary).fits,
-        planner.zones().CountSharing(id, present),
-        -cluster_.CountWorkingLinks(set, id), !catches_up,
-        ledger_.WouldEvict(shard, id),
-        held >= planner.ShareOf(id) + kMovesPerServer,
-        !planner.IsPlanned(shard, id), !planner.IsInCopysetOf(shard, id), held);
+    return RepairRank{
+        .is_unawaited = !facts_.graces.IsAwaited(id, shard),
+        .is_held_down = facts_.now < cluster_.Of(id).held_down_until,
+        .is_doubtful = IsDoubtful(set, id),
+        .lacks_ordinary_room =
+            !catches_up && !ledger_.Admit(shard, id, CopyClaim::kOrdinary).fits,
+        .replicas_in_zone = planner.zones().CountSharing(id, present),
+        .negated_working_links = -cluster_.CountWorkingLinks(set, id),
+        .needs_checkpoint = !catches_up,
+        .would_evict = ledger_.WouldEvict(shard, id),
+        .exceeds_share = held >= planner.ShareOf(id) + kMovesPerServer,
+        .is_unplanned = !planner.IsPlanned(shard, id),
+        .is_outside_copyset = !planner.IsInCopysetOf(shard, id),
+        .replicas_held = held};
   };
   return std::ranges::min(servers, {}, rank);
 }
