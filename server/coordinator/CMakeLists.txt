@@ -29,7 +29,7 @@ paramo_library(server/coordinator COLD
     placement/progress_judge.cc placement/copysets.cc placement/planner.cc
     placement/cluster_facts.cc placement/graces.cc placement/move_round.cc
     placement/rebalancer.cc placement/repair_round.cc placement/room_ledger.cc
-    placement/shares.cc placement/zones.cc
+    placement/fences.cc placement/shares.cc placement/zones.cc
     placement/replica_sets_return.cc placement/shard_evidence.cc recovery/recovery_records.cc
     recovery/foreign_servers.cc
     recovery/duplicates.cc recovery/rebuild.cc recovery/recovery.cc state_version.cc

@@ -1,7 +1,6 @@
 #include "server/coordinator/placement/replica_sets.h"
 
 #include <algorithm>
-#include <tuple>
 #include <utility>
 
 #include "common/base/check.h"
@@ -18,10 +17,6 @@ constexpr absl::Duration kFlapMemory = absl::Seconds(60);
 // A server's sizes reach the coordinator within this time.
 constexpr absl::Duration kReportAgeMax = absl::Seconds(2);
 
-// A fence that only sick or restarted servers have answered waits this many
-// times as long for the others, which makes ten failure timeouts.
-constexpr int kSickAnswerFactor = 30;
-
 void Remove(std::vector<ServerLife>& lives, const ServerLife& life) {
   lives.erase(std::remove(lives.begin(), lives.end(), life), lives.end());
 }
@@ -36,7 +31,8 @@ ReplicaSets::ReplicaSets(const ReplicaSetsOptions& options)
     : options_(options),
       facts_(options.shard_count, options.replicas, options.progress),
       rebalancer_(options),
-      evidence_(options.shard_count) {}
+      evidence_(options.shard_count),
+      fences_(options.fence_wait) {}
 
 void ReplicaSets::Load(ShardId shard, ReplicaSet set) {
   PARAMO_CHECK(shard < facts_.sets.size());
@@ -90,7 +86,7 @@ void ReplicaSets::AdoptAlone(const ServerLife& life,
     set.primary = life.server;
     set.fencing = false;
     set.term = set.epoch + 1;
-    fences_.erase(shard);
+    fences_.End(shard);
     Change(shard, std::move(set));
   }
 }
@@ -104,7 +100,7 @@ void ReplicaSets::ServerDown(const ServerLife& life, absl::Duration now) {
   it->second.incarnation.reset();
   // It answers fences again when it is back. Of servers that stop one after the
   // other a shard would else go on with the one that answered first, alone.
-  for (auto& [shard, fence] : fences_) fence.erase(life);
+  fences_.ForgetAnswersOf(life);
   NoteDown(life.server, now);
 }
 
@@ -179,12 +175,12 @@ void ReplicaSets::OnNews(const ReplicaNews& news, absl::Duration now) {
   if (set.fencing) {
     if (news.kind != ReplicaNews::Kind::kFenced) return;
     if (!Names(set.in_sync, news.from)) return;
-    const auto [answer, first] = fences_[news.shard].try_emplace(news.from);
-    if (first) answer->second.at = now;
-    answer->second.last_epoch = news.last_epoch;
-    answer->second.last_lsn = news.last_lsn;
-    answer->second.unconfirmed = news.unconfirmed && !options_.trust_restarted;
-    answer->second.has_final_files = news.has_final_files;
+    const ReturningCopy copy = {
+        .is_in_sync = true,
+        .is_confirmed = !news.unconfirmed || options_.trust_restarted,
+        .has_final_files = news.has_final_files,
+        .end = {news.last_epoch, news.last_lsn}};
+    fences_.NoteAnswer(news.shard, news.from, copy, now);
     TryCompleteFence(news.shard, now);
     return;
   }
@@ -211,8 +207,7 @@ void ReplicaSets::Tick(absl::Duration now) {
     });
   }
   JudgeProgress(now);
-  const std::map<ShardId, Fence> under_way = fences_;
-  for (const auto& [shard, fence] : under_way) TryCompleteFence(shard, now);
+  for (const ShardId shard : fences_.ListShards()) TryCompleteFence(shard, now);
   for (ShardId shard = 0; shard < facts_.sets.size(); ++shard) {
     ReviewOutage(shard);
   }
@@ -330,44 +325,20 @@ void ReplicaSets::StartFence(ShardId shard) {
   ReplicaSet set = facts_.sets[shard];
   set.fencing = true;
   set.primary = 0;
-  fences_[shard] = {};
+  fences_.Start(shard);
   Change(shard, std::move(set));
 }
 
-// A suspect leads only where nobody else is left to answer; and it is not in
-// sync beside one who is, or the new primary would wait for it.
 void ReplicaSets::TryCompleteFence(ShardId shard, absl::Duration now) {
+  const std::optional<Takeover> takeover =
+      fences_.Decide(shard, facts_, evidence_, now);
+  if (!takeover) return;
   ReplicaSet set = facts_.sets[shard];
-  const auto may_answer = [&](const ServerLife& life) {
-    return facts_.IsUp(life) && !facts_.HasStopped(shard, life);
-  };
-  Fence answers = fences_[shard];
-  if (!Offline(shard)) {
-    std::erase_if(answers,
-                  [&](const auto& a) { return !facts_.IsUp(a.first); });
-  }
-  const bool all = std::all_of(
-      set.in_sync.begin(), set.in_sync.end(), [&](const ServerLife& life) {
-        return answers.contains(life) || !may_answer(life);
-      });
-  RemoveOutdated(shard, answers);
-  if (answers.empty()) return;
-  const absl::Duration first =
-      std::min_element(answers.begin(), answers.end(), [](auto& a, auto& b) {
-        return a.second.at < b.second.at;
-      })->second.at;
-  const bool in_doubt = std::ranges::all_of(answers, [&](const auto& answer) {
-    return facts_.progress.IsSick(answer.first.server) ||
-           answer.second.unconfirmed;
-  });
-  const absl::Duration wait =
-      options_.fence_wait * (in_doubt ? kSickAnswerFactor : 1);
-  const bool awaits = !all || AwaitsAbsentProof(shard, answers);
-  if (awaits && now - first < wait) return;
-  set.primary = ChoosePrimary(answers).server;
+  set.primary = takeover->primary.server;
   set.fencing = false;
   set.term = set.epoch + 1;
-  NoteTakeover(shard, answers, set);
+  NoteTakeover(shard, *takeover, set);
+  const FenceAnswers& answers = takeover->members;
   for (const ServerLife& life : std::exchange(set.in_sync, {})) {
     if (!answers.contains(life)) graces().OnDropped(life.server, shard, facts_);
   }
@@ -377,25 +348,8 @@ void ReplicaSets::TryCompleteFence(ShardId shard, absl::Duration now) {
     set.in_sync = {set.learners[0]};
     set.learners.clear();
   }
-  fences_.erase(shard);
+  fences_.End(shard);
   Change(shard, std::move(set));
-}
-
-// The one that has most; of equals, one that is up, is well, stays and leads
-// fewest shards.
-ServerLife ReplicaSets::ChoosePrimary(const Fence& fence) const {
-  const auto rank = [&](const std::pair<const ServerLife, Answer>& answer) {
-    return std::make_tuple(
-        answer.second.last_epoch, answer.second.last_lsn,
-        facts_.IsUp(answer.first),
-        !facts_.progress.IsOnProbation(answer.first.server),
-        !IsDrained(answer.first) && !IsStopping(answer.first),
-        -facts_.counts.Led(answer.first.server));
-  };
-  const auto best = std::max_element(
-      fence.begin(), fence.end(),
-      [&](const auto& a, const auto& b) { return rank(a) < rank(b); });
-  return best->first;
 }
 
 void ReplicaSets::Join(ShardId shard, const ServerLife& learner,

@@ -5,8 +5,8 @@
 // happens while nothing has failed, replica_sets_promote.cc for what is left
 // when too much has, replica_sets_progress.cc for servers and links that are up
 // but make no progress, replica_sets_return.cc for replicas that have
-// restarted. The Rebalancer decides which replicas are copied and
-// moved.
+// restarted. Fences decides who takes a shard over, and the Rebalancer which
+// replicas are copied and moved.
 //
 //   primary down -> fencing, epoch + 1 -> in-sync replicas promise and answer
 //                -> primary = furthest answer, in_sync = who answered, + 1
@@ -37,6 +37,7 @@
 #include "absl/time/time.h"
 #include "common/base/ids.h"
 #include "server/coordinator/placement/cluster_facts.h"
+#include "server/coordinator/placement/fences.h"
 #include "server/coordinator/placement/rebalancer.h"
 #include "server/coordinator/placement/shard_evidence.h"
 
@@ -73,6 +74,10 @@ struct ReplicaNews {
   bool unconfirmed = false;      // it has restarted, and may have gone back
   bool has_final_files = false;  // see ReplicaReport in control.proto
 };
+
+// By server and case, the shards whose returning copies have been judged.
+using JudgedCopies =
+    std::map<std::pair<uint32_t, const ReturnCase*>, std::set<ShardId>>;
 
 struct ReplicaSetsOptions : RebalancerOptions {
   uint32_t servers_expected = 1;  // shards are placed once so many are up
@@ -189,6 +194,8 @@ class ReplicaSets {
   std::set<ShardId> TakeChanged();
   // The losses that were accepted since the last call.
   std::vector<ShardLoss> TakeLosses() { return std::exchange(losses_, {}); }
+  // The verdicts that were carried out since the last call, for the log.
+  JudgedCopies TakeJudged() { return std::exchange(judged_, {}); }
   const ShardEvidence& evidence() const { return evidence_; }
   // The offline shards that have lost only unsynced writes, each with the
   // server of its best copy.
@@ -217,22 +224,6 @@ class ReplicaSets {
   std::set<uint32_t> ListReplacedStalled() const;
 
  private:
-  struct Answer {
-    Epoch last_epoch = 0;
-    Lsn last_lsn = 0;
-    absl::Duration at;  // the first time
-    bool unconfirmed = false;
-    bool has_final_files = false;
-
-    ReturningCopy copy() const {
-      return {.is_in_sync = true,
-              .is_confirmed = !unconfirmed,
-              .has_final_files = has_final_files,
-              .end = {last_epoch, last_lsn}};
-    }
-  };
-  using Fence = std::map<ServerLife, Answer>;  // who has answered it
-
   bool Answers(const ServerLife& life) const;
   void NoteDown(uint32_t id, absl::Duration now);
   bool IsDrained(const ServerLife& life) const {
@@ -255,7 +246,6 @@ class ReplicaSets {
   void FenceWherePrimaryIsGone();
   void StartFence(ShardId shard);
   void TryCompleteFence(ShardId shard, absl::Duration now);
-  ServerLife ChoosePrimary(const Fence& fence) const;
   void Join(ShardId shard, const ServerLife& learner, absl::Duration now);
   void Drop(ShardId shard, const ServerLife& peer);
   void Apply(const std::vector<ReplicaAction>& actions);
@@ -274,17 +264,13 @@ class ReplicaSets {
   absl::Status CheckPromotion(ShardId shard, uint32_t server) const;
 
   // replica_sets_return.cc
-  ReturnVerdict Judge(ShardId shard, const Answer& answer) const;
-  void RemoveOutdated(ShardId shard, Fence& answers) const;
-  bool HasProof(ShardId shard, const Fence& answers) const;
-  bool AwaitsAbsentProof(ShardId shard, const Fence& answers) const;
-  void NoteTakeover(ShardId shard, const Fence& answers, ReplicaSet& set);
-  void AcceptLoss(ShardId shard, const Answer& answer,
+  void NoteTakeover(ShardId shard, const Takeover& takeover, ReplicaSet& set);
+  void AcceptLoss(ShardId shard, ReturningCopy copy,
                   std::optional<LossCause> recorded);
   void OnConflict(const ReplicaNews& news);
   void ReviewOutage(ShardId shard);
-  std::optional<bool> IsBackOutdated(ShardId shard,
-                                     const ServerLife& member) const;
+  const ReturnCase* JudgeMember(ShardId shard, const ServerLife& member) const;
+  void NoteReturn(ShardId shard, const ServerLife& member);
 
   // replica_sets_move.cc
   absl::Status CheckExists(ShardId shard) const;
@@ -302,7 +288,8 @@ class ReplicaSets {
   std::vector<ShardLoss> losses_;
   // What single replicas were taken to have lost, until a fence checks them.
   std::map<ShardId, LossCause> claimed_losses_;
-  std::map<ShardId, Fence> fences_;  // under way
+  Fences fences_;
+  JudgedCopies judged_;
   std::set<ShardId> changed_;
 };
 

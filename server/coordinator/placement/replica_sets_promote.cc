@@ -49,7 +49,7 @@ absl::Status ReplicaSets::PromoteUnsafely(ShardId shard, uint32_t server,
   set.term = set.epoch + 1;
   set.in_sync = {*chosen};
   set.learners.clear();
-  fences_.erase(shard);
+  fences_.End(shard);
   Change(shard, std::move(set));
   return absl::OkStatus();
 }

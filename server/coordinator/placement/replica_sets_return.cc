@@ -6,90 +6,31 @@
 #include "server/coordinator/placement/replica_sets.h"
 
 namespace paramo {
-namespace {
-
-// The list is part of every cluster state.
-constexpr size_t kUncheckedTakeoversKept = 8;
-
-// A server that keeps restarting alone must not displace the takeover that
-// protects an absent replica, so only an `is_vital` one displaces an unproven.
-void AddTakeover(const UncheckedTakeover& takeover, bool is_vital,
-                 std::vector<UncheckedTakeover>& takeovers) {
-  if (takeovers.size() >= kUncheckedTakeoversKept) {
-    const auto proven =
-        std::ranges::find(takeovers, false, &UncheckedTakeover::is_unproven);
-    if (proven == takeovers.end() && !is_vital) return;
-    takeovers.erase(proven == takeovers.end() ? takeovers.begin() : proven);
-  }
-  takeovers.push_back(takeover);
-}
-
-}  // namespace
-
-ReturnVerdict ReplicaSets::Judge(ShardId shard, const Answer& answer) const {
-  return evidence_.Judge(shard, facts_, answer.copy());
-}
-
-void ReplicaSets::RemoveOutdated(ShardId shard, Fence& answers) const {
-  std::erase_if(answers, [&](const auto& entry) {
-    return Judge(shard, entry.second) == ReturnVerdict::kIsOutdated;
-  });
-}
-
-// The best log has all committed records of the others, and so their proof.
-bool ReplicaSets::HasProof(ShardId shard, const Fence& answers) const {
-  return std::ranges::any_of(answers, [&](const auto& entry) {
-    return Judge(shard, entry.second) == ReturnVerdict::kLeads;
-  });
-}
-
-// Hosts return one by one after a power loss. Without the wait, each of them
-// that had a push in flight would have a conflicting copy.
-bool ReplicaSets::AwaitsAbsentProof(ShardId shard, const Fence& answers) const {
-  const auto is_down = [&](const ServerLife& member) {
-    const ServerFacts& server = facts_.Of(member.server);
-    return !server.incarnation && !server.IsRetired();
-  };
-  return std::ranges::any_of(facts_.sets[shard].in_sync, is_down) &&
-         !HasProof(shard, answers);
-}
 
 // `set` has the new primary and term, and still the members that were fenced.
-void ReplicaSets::NoteTakeover(ShardId shard, const Fence& answers,
+void ReplicaSets::NoteTakeover(ShardId shard, const Takeover& takeover,
                                ReplicaSet& set) {
+  for (const ServerLife& member : set.in_sync) {
+    const FenceAnswer* answer = fences_.FindAnswer(shard, member);
+    if (answer != nullptr && !answer->copy.is_confirmed) {
+      NoteReturn(shard, member);
+    }
+  }
   set.outdated.clear();
-  const Answer& best = answers.at(ChoosePrimary(answers));
-  const bool has_loss = Judge(shard, best) == ReturnVerdict::kLeadsWithLoss;
-  const bool is_unproven = !HasProof(shard, answers);
   const auto claimed = claimed_losses_.extract(shard);
-  if (has_loss) {
-    AcceptLoss(shard, best,
+  if (takeover.has_loss) {
+    AcceptLoss(shard, takeover.best(),
                claimed ? std::optional(claimed.mapped()) : std::nullopt);
   }
-  // The shard continues with these records after all.
-  std::erase_if(set.unchecked_takeovers, [&](const UncheckedTakeover& earlier) {
-    return earlier.Omits(best.last_epoch, best.last_lsn);
-  });
-  const bool leaves_member = answers.size() < set.in_sync.size();
-  const bool has_other_copies = leaves_member || !set.learners.empty() ||
-                                answers.size() < facts_.replicas;
-  const bool is_unconfirmed = std::ranges::all_of(
-      answers, [](const auto& entry) { return entry.second.unconfirmed; });
-  if (!has_loss && !(is_unconfirmed && has_other_copies)) return;
-  AddTakeover({.term = set.term,
-               .lsn = best.last_lsn,
-               .last_epoch = best.last_epoch,
-               .is_unproven = is_unproven},
-              /*is_vital=*/has_loss || (is_unproven && leaves_member),
-              set.unchecked_takeovers);
+  takeover.RecordIn(set, facts_.replicas);
 }
 
 // The loss that was `recorded` at the server's start may explain the gap.
-void ReplicaSets::AcceptLoss(ShardId shard, const Answer& answer,
+void ReplicaSets::AcceptLoss(ShardId shard, ReturningCopy copy,
                              std::optional<LossCause> recorded) {
-  ReturningCopy copy = answer.copy();
   copy.claimed_loss = recorded;
-  if (evidence_.Judge(shard, facts_, copy) == ReturnVerdict::kLeadsWithLoss) {
+  if (evidence_.Judge(shard, facts_, copy).verdict ==
+      ReturnVerdict::kLeadsWithLoss) {
     losses_.push_back({shard, LossCause::kIncompleteCopy});
   }
   evidence_.ForgetCommitted(shard);
@@ -106,8 +47,9 @@ void ReplicaSets::OnConflict(const ReplicaNews& news) {
                               .is_confirmed = !news.unconfirmed,
                               .conflicts = true,
                               .end = {news.last_epoch, news.last_lsn}};
-  if (evidence_.Judge(news.shard, facts_, copy) ==
-      ReturnVerdict::kReplacesPrimary) {
+  const ReturnCase& judged = evidence_.Judge(news.shard, facts_, copy);
+  judged_[{server, &judged}].insert(news.shard);
+  if (judged.verdict == ReturnVerdict::kReplacesPrimary) {
     std::erase(set.in_sync, PrimaryOf(set));
     Put(news.shard, std::move(set));
     return StartFence(news.shard);
@@ -118,28 +60,31 @@ void ReplicaSets::OnConflict(const ReplicaNews& news) {
   Change(news.shard, std::move(set));
 }
 
-// Returns nothing while the member's position is unknown.
-std::optional<bool> ReplicaSets::IsBackOutdated(
-    ShardId shard, const ServerLife& member) const {
+// Returns null while the member's position is unknown.
+const ReturnCase* ReplicaSets::JudgeMember(ShardId shard,
+                                           const ServerLife& member) const {
   if (facts_.IsUp(member)) {
-    const auto fence = fences_.find(shard);
-    if (fence == fences_.end() || !fence->second.contains(member)) {
-      return std::nullopt;
-    }
-    return Judge(shard, fence->second.at(member)) == ReturnVerdict::kIsOutdated;
+    const FenceAnswer* answer = fences_.FindAnswer(shard, member);
+    if (answer == nullptr) return nullptr;
+    return &evidence_.Judge(shard, facts_, answer->copy);
   }
-  if (!facts_.Of(member.server).IsUp()) return std::nullopt;
-  const auto verdict = evidence_.JudgeFormer(shard, facts_, member.server);
-  if (!verdict) return std::nullopt;
-  return verdict == ReturnVerdict::kIsOutdated;
+  if (!facts_.Of(member.server).IsUp()) return nullptr;
+  return evidence_.JudgeFormer(shard, facts_, member.server);
+}
+
+void ReplicaSets::NoteReturn(ShardId shard, const ServerLife& member) {
+  if (const ReturnCase* judged = JudgeMember(shard, member)) {
+    judged_[{member.server, judged}].insert(shard);
+  }
 }
 
 void ReplicaSets::ReviewOutage(ShardId shard) {
   const ReplicaSet& current = facts_.sets[shard];
   std::set<uint32_t> outdated;
   for (const ServerLife& member : current.in_sync) {
-    if (IsBackOutdated(shard, member)
-            .value_or(current.outdated.contains(member.server))) {
+    const ReturnCase* judged = JudgeMember(shard, member);
+    if (judged != nullptr ? judged->verdict == ReturnVerdict::kIsOutdated
+                          : current.outdated.contains(member.server)) {
       outdated.insert(member.server);
     } else if (facts_.IsUp(member) && !facts_.HasStopped(shard, member)) {
       return;  // the shard is served, or this member will answer its fence
@@ -148,6 +93,7 @@ void ReplicaSets::ReviewOutage(ShardId shard) {
   const std::optional<ShardReturn> plan = evidence_.PlanReturn(shard, facts_);
   const bool returns = plan && plan->cause == LossCause::kCrash && !safe_mode();
   if (!returns && outdated == current.outdated) return;
+  for (const ServerLife& member : current.in_sync) NoteReturn(shard, member);
   ReplicaSet set = current;
   set.outdated = std::move(outdated);
   if (returns) {

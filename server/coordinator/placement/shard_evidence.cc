@@ -45,8 +45,8 @@ void ShardEvidence::NoteCommitted(ShardId shard, const ReplicaSet& set,
   known.synced_lsn = std::max(known.synced_lsn, position.synced_lsn);
 }
 
-ReturnVerdict ShardEvidence::Judge(ShardId shard, const ClusterFacts& facts,
-                                   const ReturningCopy& copy) const {
+const ReturnCase& ShardEvidence::Judge(ShardId shard, const ClusterFacts& facts,
+                                       const ReturningCopy& copy) const {
   const ReplicaSet& set = facts.sets[shard];
   const ShardKnowledge known = {
       .term = set.term,
@@ -54,20 +54,21 @@ ReturnVerdict ShardEvidence::Judge(ShardId shard, const ClusterFacts& facts,
       .erased = erased_[shard],
       .has_one_replica = facts.replicas == 1 && set.in_sync.size() == 1,
       .takeovers = set.unchecked_takeovers};
-  return JudgeReturn(copy, known).verdict;
+  return JudgeReturn(copy, known);
 }
 
-std::optional<ReturnVerdict> ShardEvidence::JudgeFormer(
-    ShardId shard, const ClusterFacts& facts, uint32_t server) const {
+const ReturnCase* ShardEvidence::JudgeFormer(ShardId shard,
+                                             const ClusterFacts& facts,
+                                             uint32_t server) const {
   const ReplicaSet& set = facts.sets[shard];
   const std::optional<ServerLife> former = MemberOf(set, server);
   const std::optional<CopyEnd> end = FindEnd(shard, set, server);
-  if (!former || !end) return std::nullopt;
-  return Judge(shard, facts,
-               {.is_in_sync = true,
-                .is_damaged = facts.Of(server).damaged.contains(shard),
-                .claimed_loss = ClaimedLoss(*former),
-                .end = *end});
+  if (!former || !end) return nullptr;
+  return &Judge(shard, facts,
+                {.is_in_sync = true,
+                 .is_damaged = facts.Of(server).damaged.contains(shard),
+                 .claimed_loss = ClaimedLoss(*former),
+                 .end = *end});
 }
 
 LossCause ShardEvidence::ClaimedLoss(const ServerLife& former) const {
@@ -97,7 +98,9 @@ std::optional<CopyEnd> ShardEvidence::FindEnd(ShardId shard,
 
 LossCause ShardEvidence::FindWorstLoss(ShardId shard, const ClusterFacts& facts,
                                        uint32_t server) const {
-  const auto verdict = JudgeFormer(shard, facts, server);
+  const ReturnCase* judged = JudgeFormer(shard, facts, server);
+  if (judged == nullptr) return LossCause::kIncompleteCopy;
+  const ReturnVerdict verdict = judged->verdict;
   if (verdict == ReturnVerdict::kReturns) return LossCause::kCrash;
   return verdict == ReturnVerdict::kIsRecoverable ? LossCause::kUnsyncedWrites
                                                   : LossCause::kIncompleteCopy;
@@ -114,8 +117,9 @@ std::optional<ShardReturn> ShardEvidence::PlanReturn(
     const ServerFacts& server = facts.Of(former.server);
     if (server.IsRetired()) continue;
     const std::optional<CopyEnd> end = FindEnd(shard, set, former.server);
-    if (!server.IsUp() || !end ||
-        JudgeFormer(shard, facts, former.server) == ReturnVerdict::kWaits) {
+    const ReturnCase* judged = JudgeFormer(shard, facts, former.server);
+    if (!server.IsUp() || !end || judged == nullptr ||
+        judged->verdict == ReturnVerdict::kWaits) {
       return std::nullopt;
     }
     plan.cause =

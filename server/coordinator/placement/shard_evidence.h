@@ -59,13 +59,12 @@ class ShardEvidence {
   // By shard.
   const std::vector<CommitPosition>& committed() const { return committed_; }
   // Applies JudgeReturn with what is known about the shard.
-  ReturnVerdict Judge(ShardId shard, const ClusterFacts& facts,
-                      const ReturningCopy& copy) const;
+  const ReturnCase& Judge(ShardId shard, const ClusterFacts& facts,
+                          const ReturningCopy& copy) const;
   // The same for the copy on `server`, after its in-sync incarnation has ended.
-  // Returns nothing if it was not in sync, or has not loaded the shard yet.
-  std::optional<ReturnVerdict> JudgeFormer(ShardId shard,
-                                           const ClusterFacts& facts,
-                                           uint32_t server) const;
+  // Returns null if it was not in sync, or has not loaded the shard yet.
+  const ReturnCase* JudgeFormer(ShardId shard, const ClusterFacts& facts,
+                                uint32_t server) const;
   // The worst that an ended incarnation may have lost, by its server's proof.
   LossCause ClaimedLoss(const ServerLife& former) const;
   // Returns nothing until the server has loaded the shard, and {0, 0} for a
