@@ -29,7 +29,7 @@ paramo_library(server/coordinator COLD
     placement/progress_judge.cc placement/copysets.cc placement/planner.cc
     placement/cluster_facts.cc placement/graces.cc placement/move_round.cc
     placement/rebalancer.cc placement/repair_round.cc placement/room_ledger.cc
-    placement/fences.cc placement/shares.cc placement/zones.cc
+    placement/fences.cc placement/handover_turns.cc placement/shares.cc placement/zones.cc
     placement/replica_sets_return.cc placement/shard_evidence.cc recovery/recovery_records.cc
     recovery/foreign_servers.cc
     recovery/duplicates.cc recovery/rebuild.cc recovery/recovery.cc state_version.cc
@@ -37,7 +37,7 @@ paramo_library(server/coordinator COLD
     snapshots/manifest_builder.cc snapshots/publish.cc snapshots/schedules.cc
     snapshots/attempts.cc snapshots/scrubber.cc snapshots/selection.cc snapshots/upkeep.cc
     snapshots/cluster_cut.cc snapshots/copy_driver.cc snapshots/coverage.cc
-    snapshots/group_pauses.cc snapshots/laggards.cc snapshots/losses.cc
+    snapshots/group_pauses.cc snapshots/laggards.cc snapshots/losses.cc snapshots/primary_claim.cc
     snapshots/outcomes.cc snapshots/snapshot_driver.cc snapshots/take_snapshot.cc
     tables/catalogue.cc tables/gradient_options.cc tables/table_spec.cc
     tables/quotas.cc

@@ -233,6 +233,7 @@ class Core {
   FederationReports& federations() { return jobs_.federations(); }
   IdCounter& sessions() { return jobs_.sessions(); }
   Groups& groups() { return groups_; }
+  HandoverTurns& handover_turns() { return membership_->handover_turns(); }
   Quotas& quotas() { return quotas_; }
   Schedules& schedules() { return schedules_; }
   SnapshotOutcomes& snapshot_outcomes() { return snapshot_outcomes_; }

@@ -104,6 +104,9 @@ class Membership {
   // A fence is under way: tick often.
   bool needs_tick() const { return sets_.needs_tick(); }
 
+  // For snapshots and copies.
+  HandoverTurns& handover_turns() { return sets_.handover_turns(); }
+
   // For the RecoveryRecords.
   ShardEvidence& evidence() { return sets_.evidence(); }
   std::vector<ShardLoss> TakeLosses() { return sets_.TakeLosses(); }

@@ -30,7 +30,7 @@ MoveRound::MoveRound(const RoundFacts& facts, absl::Duration lead_after,
 }
 
 // A drain that was called off also leaves more replicas than wanted.
-void MoveRound::TransferAndDrop(bool follows_plan) {
+void MoveRound::TransferAndDrop(bool follows_plan, HandoverTurns& turns) {
   using enum ReplicaAction::Kind;
   MoveBudget transfers;
   std::erase_if(idle_, [&](ShardId shard) {
@@ -43,7 +43,9 @@ void MoveRound::TransferAndDrop(bool follows_plan) {
         ChooseSuccessor(shard, leaving.server);
     if (successor || leaving.server == set.primary) {
       stages_[shard] = MoveStage::kTransferring;
-      if (successor && transfers.TryTake(set.primary, successor->server)) {
+      if (successor &&
+          (cluster_.Of(set.primary).IsFull() || turns.RequestHandover()) &&
+          transfers.TryTake(set.primary, successor->server)) {
         ledger_.Apply({kTransfer, shard, *successor});
       }
       return true;

@@ -14,6 +14,7 @@
 #include <vector>
 
 #include "absl/time/time.h"
+#include "server/coordinator/placement/handover_turns.h"
 #include "server/coordinator/placement/move_budget.h"
 #include "server/coordinator/placement/repair_round.h"
 
@@ -28,8 +29,9 @@ class MoveRound {
             RoomLedger& ledger, std::vector<MoveStage>& stages);
 
   // Completes the moves whose copies have joined. With `follows_plan`, it also
-  // makes the other transfers and drops of the plan.
-  void TransferAndDrop(bool follows_plan);
+  // makes the other transfers and drops of the plan. A transfer waits for its
+  // turn, unless the primary's disk is full.
+  void TransferAndDrop(bool follows_plan, HandoverTurns& turns);
   // Moves replicas from nearly full servers to any server with room. Returns
   // whether there is such a move, even if it must wait for its turn.
   bool Relieve();

@@ -227,7 +227,7 @@ void Rebalancer::Move(const RoundFacts& round, RoomLedger& ledger) {
   if (follows_plan) planner_.Adopt();
   MoveRound moves(round, kFailedServerWaits * options_.balance_after, ledger,
                   stages_);
-  moves.TransferAndDrop(follows_plan);
+  moves.TransferAndDrop(follows_plan, handover_turns_);
   const size_t before = ledger.actions().size();
   const bool relieves = may_copy && moves.Relieve();
   is_plan_stale_ |= ledger.actions().size() > before;

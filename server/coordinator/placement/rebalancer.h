@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "absl/time/time.h"
+#include "server/coordinator/placement/handover_turns.h"
 #include "server/coordinator/placement/repair_round.h"
 
 namespace paramo {
@@ -73,6 +74,7 @@ class Rebalancer {
   Planner& planner() { return planner_; }
   const Planner& planner() const { return planner_; }
   Graces& graces() { return graces_; }
+  HandoverTurns& handover_turns() { return handover_turns_; }
 
   // As of the last round. Servers with nothing to report are left out.
   const std::map<uint32_t, ServerRoom>& rooms() const { return rooms_; }
@@ -100,6 +102,7 @@ class Rebalancer {
   const RebalancerOptions options_;
   Planner planner_;
   Graces graces_;
+  HandoverTurns handover_turns_;
   std::vector<MoveStage> stages_;  // by shard
   DiscardedCopies discarded_;
   std::map<uint32_t, ServerRoom> rooms_;

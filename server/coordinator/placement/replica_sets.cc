@@ -201,6 +201,7 @@ void ReplicaSets::OnNews(const ReplicaNews& news, absl::Duration now) {
 }
 
 void ReplicaSets::Tick(absl::Duration now) {
+  handover_turns().Tick(now);
   for (auto& [id, server] : facts_.servers) {
     std::erase_if(server.joined_at, [now](const auto& join) {
       return now - join.second > kReportAgeMax;

@@ -186,6 +186,7 @@ class ReplicaSets {
   // leads. Once it is down, the `reserved` shards wait restart_grace for it.
   void SetStopping(uint32_t server, const std::set<ShardId>& reserved);
   Graces& graces() { return rebalancer_.graces(); }
+  HandoverTurns& handover_turns() { return rebalancer_.handover_turns(); }
 
   // ---- Reading --------------------------------------------------------------
 

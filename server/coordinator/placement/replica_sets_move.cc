@@ -50,6 +50,7 @@ absl::Status ReplicaSets::Transfer(ShardId shard, uint32_t server) {
   }
   HandOver(shard, *successor);
   rebalancer_.OnOperatorTransfer();
+  handover_turns().NotePlannedChange();
   return absl::OkStatus();
 }
 
@@ -105,10 +106,11 @@ void ReplicaSets::SetStopping(uint32_t server,
                               const std::set<ShardId>& reserved) {
   facts_.servers[server].stopping = true;
   graces().OnStopping(server, reserved, facts_);
+  handover_turns().NotePlannedChange();
 }
 
 // To the member that leads fewest. Where all others are missing or behind, this
-// waits for a learner to join.
+// waits for a learner to join. A drain also waits for running snapshots.
 void ReplicaSets::ReplaceLeavingPrimary(ShardId shard) {
   const ReplicaSet& set = facts_.sets[shard];
   if (set.fencing) return;
@@ -125,7 +127,13 @@ void ReplicaSets::ReplaceLeavingPrimary(ShardId shard) {
       successor = life;
     }
   }
-  if (successor) HandOver(shard, *successor);
+  if (!successor) return;
+  if (IsStopping(*primary) || facts_.Of(primary->server).IsFull()) {
+    handover_turns().NotePlannedChange();
+  } else if (!handover_turns().RequestHandover()) {
+    return;
+  }
+  HandOver(shard, *successor);
 }
 
 // The primary itself asks for this, so it rests on no suspicion (rule 3.9).

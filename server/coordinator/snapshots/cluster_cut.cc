@@ -35,6 +35,7 @@ constexpr int kRestPerHold = 4;
 constexpr absl::Duration kRestMin = absl::Milliseconds(50);
 constexpr absl::Duration kGroupsPoll = absl::Milliseconds(5);
 constexpr absl::Duration kTurnPoll = absl::Milliseconds(10);
+constexpr absl::Duration kHandoversPoll = absl::Milliseconds(50);
 constexpr absl::Duration kLaggardsPoll = absl::Milliseconds(50);
 
 std::string DescribeLag(const CutLevel& level, const v1::ClusterState& state) {
@@ -71,8 +72,10 @@ absl::Status WithCore(const Leadership& leadership, bool& deposed,
 }
 
 ClusterCut::ClusterCut(const CutContext& context, uint64_t id,
-                       CutSubject& subject, v1::SnapshotProgress& progress)
+                       PrimaryClaim& claim, CutSubject& subject,
+                       v1::SnapshotProgress& progress)
     : context_(context),
+      claim_(claim),
       subject_(subject),
       progress_(progress),
       entry_(context.attempts, id) {}
@@ -156,6 +159,7 @@ absl::Status ClusterCut::Rest(const absl::Status& why, absl::Duration held) {
 }
 
 absl::Status ClusterCut::TryHold() {
+  PARAMO_RETURN_IF_ERROR(AwaitHandovers());
   PARAMO_RETURN_IF_ERROR(Survey());
   PARAMO_ASSIGN_OR_RETURN(const bool waited, PauseGroups());
   // Their saves may have created tables, and were the first pushes of some.
@@ -180,6 +184,15 @@ absl::Status ClusterCut::TryHold() {
                                   .pauses = pauses,
                                   .waited = Now() - first_held_at_});
   });
+}
+
+absl::Status ClusterCut::AwaitHandovers() {
+  while (true) {
+    PARAMO_ASSIGN_OR_RETURN(const bool may_cut, claim_.TryBeginCut());
+    if (may_cut) return absl::OkStatus();
+    PARAMO_RETURN_IF_ERROR(
+        WaitFor("shards to change their primaries", kHandoversPoll));
+  }
 }
 
 // Plans the cut by the current state, and finds out what it involves.
@@ -380,6 +393,9 @@ absl::StatusOr<std::vector<v1::PollReply>> ClusterCut::AwaitWriters() {
       rows += result.rows_done();
       bytes += result.bytes_written();
       done &= result.done();
+    }
+    if (rows != progress_.rows_done() || bytes != progress_.bytes_written()) {
+      claim_.NoteProgress();
     }
     progress_.set_rows_done(rows);
     progress_.set_bytes_written(bytes);

@@ -19,6 +19,7 @@
 #include "server/coordinator/snapshots/group_pauses.h"
 #include "server/coordinator/snapshots/laggards.h"
 #include "server/coordinator/snapshots/leveler.h"
+#include "server/coordinator/snapshots/primary_claim.h"
 
 namespace paramo {
 namespace v1 {
@@ -89,8 +90,8 @@ class CutSubject {
 class ClusterCut {
  public:
   // `id` is random and not 0.
-  ClusterCut(const CutContext& context, uint64_t id, CutSubject& subject,
-             v1::SnapshotProgress& progress);
+  ClusterCut(const CutContext& context, uint64_t id, PrimaryClaim& claim,
+             CutSubject& subject, v1::SnapshotProgress& progress);
   ~ClusterCut();
 
   // Returns the last response of each server. May be called again, for a later
@@ -106,6 +107,7 @@ class ClusterCut {
   absl::Status WaitFor(const std::string& what, absl::Duration time);
   absl::Status HoldConsistentState();
   absl::Status TryHold();
+  absl::Status AwaitHandovers();
   absl::Status Survey();
   absl::StatusOr<bool> PauseGroups();
   void ResumeGroups() const;
@@ -121,6 +123,7 @@ class ClusterCut {
   absl::StatusOr<std::vector<v1::PollReply>> AwaitWriters();
 
   const CutContext& context_;
+  PrimaryClaim& claim_;
   CutSubject& subject_;
   v1::SnapshotProgress& progress_;
   Attempts::Entry entry_;

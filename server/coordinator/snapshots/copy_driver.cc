@@ -189,8 +189,11 @@ void CopyDriver::Run(uint64_t id, Copy& copy) {
       .report = std::bind_front(&CopyDriver::Report, this, std::ref(copy))};
   v1::SnapshotProgress progress;
   CopySubject subject(copy.caller, copy.request, progress);
-  absl::Status status =
-      ClusterCut(context, id, subject, progress).Run().status();
+  absl::Status status;
+  {
+    PrimaryClaim claim(context);
+    status = ClusterCut(context, id, claim, subject, progress).Run().status();
+  }
   if (deposed || absl::IsDeadlineExceeded(status)) {
     if (!status.ok()) status = absl::AbortedError(status.message());
   }

@@ -28,8 +28,10 @@
 namespace paramo {
 namespace {
 
+// Besides any number that planned changes, such as a rolling restart, have
+// ended.
 constexpr uint32_t kAttemptsMax = 8;
-// Besides those, for cuts that a change of the cluster state has invalidated.
+// In addition, for cuts that a change of the cluster state has invalidated.
 // Such an attempt ends within milliseconds of its cut.
 constexpr uint32_t kChangedCutsMax = 64;
 constexpr absl::Duration kRetryPause = absl::Milliseconds(50);  // doubles
@@ -95,9 +97,11 @@ void RecordMissing(const SnapshotContext& context,
 class Attempt final : private CutSubject {
  public:
   // Clears `incremental` if later attempts must not use the parent's layers.
-  Attempt(const SnapshotContext& context, bool& incremental,
-          Selection& selection, v1::SnapshotProgress& progress)
+  Attempt(const SnapshotContext& context, PrimaryClaim& claim,
+          bool& incremental, Selection& selection,
+          v1::SnapshotProgress& progress)
       : context_(context),
+        claim_(claim),
         incremental_(incremental),
         selection_(selection),
         progress_(progress) {}
@@ -393,11 +397,12 @@ class Attempt final : private CutSubject {
 
   const SnapshotContext& context_;
   const SnapshotRepository repository_{context_.store};
+  PrimaryClaim& claim_;
   bool& incremental_;
   Selection& selection_;
   v1::SnapshotProgress& progress_;
   const uint64_t id_ = MakeRandomId();
-  ClusterCut cut_{context_.cut, id_, *this, progress_};
+  ClusterCut cut_{context_.cut, id_, claim_, *this, progress_};
   const absl::Duration started_ = Now();
   TakenSnapshot taken_;
   v1::ManifestSettings settings_;
@@ -429,14 +434,16 @@ absl::StatusOr<TakenSnapshot> TakeSnapshot(const SnapshotContext& context) {
   absl::Status status;
   bool incremental = !context.request.full();
   Selection selection;
+  PrimaryClaim claim(context.cut);
   uint32_t changed_cuts = 0;
-  for (uint32_t attempt = 1; attempt - changed_cuts <= kAttemptsMax;
-       ++attempt) {
+  uint32_t attempt = 0;
+  for (uint32_t failures = 0; failures < kAttemptsMax;) {
+    ++attempt;
     v1::SnapshotProgress progress;
     progress.set_attempt(attempt);
     progress.set_error(Printable(status.message(), kErrorBytesMax));
     absl::StatusOr<TakenSnapshot> taken =
-        Attempt(context, incremental, selection, progress).Run();
+        Attempt(context, claim, incremental, selection, progress).Run();
     if (taken.ok()) return taken;
     status = taken.status();
     if (absl::IsAlreadyExists(status)) {
@@ -445,15 +452,17 @@ absl::StatusOr<TakenSnapshot> TakeSnapshot(const SnapshotContext& context) {
     if (!absl::IsAborted(status)) return status;
     LogWarning("snapshot %s, attempt %d: %s", context.request.name(), attempt,
                status.message());
+    const bool was_planned = claim.TakeInterruption();
     if (status == CutStateChanged() && changed_cuts < kChangedCutsMax) {
       ++changed_cuts;
+    } else if (!was_planned) {
+      ++failures;
     }
-    PARAMO_RETURN_IF_ERROR(context.cut.report(
-        progress, kRetryPause * (1 << (attempt - changed_cuts)) / 2));
+    PARAMO_RETURN_IF_ERROR(
+        context.cut.report(progress, kRetryPause * (1 << failures) / 2));
   }
-  return absl::UnavailableError(
-      absl::StrCat(kAttemptsMax + changed_cuts,
-                   " attempts failed, the last because ", status.message()));
+  return absl::UnavailableError(absl::StrCat(
+      attempt, " attempts failed, the last because ", status.message()));
 }
 
 }  // namespace paramo

@@ -34,7 +34,7 @@ struct TakenSnapshot {
   absl::Status completeness;          // as returned by CheckNothingMissing
 };
 
-// Blocks. Starts over when a server fails or a shard moves, and removes the
+// Blocks. Starts over when a server fails or a primary changes, and removes the
 // files of failed attempts. If the request was committed before, the result has
 // only its `completeness`.
 // Errors: UNAVAILABLE  no cut within a minute, or too many failed attempts
