@@ -1,7 +1,6 @@
 #include "client/cli/commands/run_wait.h"
 
 #include <algorithm>
-#include <bit>
 #include <cstdint>
 #include <optional>
 #include <utility>
@@ -21,63 +20,56 @@ namespace {
 constexpr std::chrono::minutes kLeaveTime(1);
 
 struct RunEnd {
-  std::string id;  // differs between any two ends of one job name
   int exit_status = kExitOk;
   std::string text;  // follows the job's name
 };
 
-RunEnd FinishedEnd(std::string id) {
-  return {std::move(id), kExitOk, "has finished"};
-}
+RunEnd FinishedEnd() { return {kExitOk, "has finished"}; }
 
-RunEnd StoppedEnd(std::string id) {
-  return {std::move(id), kExitFailure, "was stopped"};
-}
+RunEnd StoppedEnd() { return {kExitFailure, "was stopped"}; }
 
-RunEnd FailedEnd(std::string id, const std::string& error) {
-  return {std::move(id), kExitRunFailed,
-          "has failed: " + Readable(error, 2 * kErrorBytesMax)};
+RunEnd FailedEnd(const std::string& error) {
+  return {kExitRunFailed, "has failed: " + Readable(error, 2 * kErrorBytesMax)};
 }
 
 std::optional<RunEnd> FindEndOfRun(const v1::Run& run) {
-  std::string id =
-      absl::StrCat("run ", run.id(), " ", std::bit_cast<uint64_t>(run.ended()));
   switch (run.state()) {
     case v1::Run::FINISHED:
-      return FinishedEnd(std::move(id));
+      return FinishedEnd();
     case v1::Run::STOPPED:
-      return StoppedEnd(std::move(id));
+      return StoppedEnd();
     case v1::Run::FAILED:
-      return FailedEnd(std::move(id), run.error());
+      return FailedEnd(run.error());
     default:
       return std::nullopt;
   }
 }
 
-// For a job without live workers. A job can fail again, with other members.
+// For a job without live workers.
 std::optional<RunEnd> FindEndOfJob(const v1::JobReport& job) {
+  const v1::JobPhase phase = job.state().phase();
+  // A launcher may stop the job as soon as its workers have failed.
+  if (phase == v1::JOB_PHASE_FAILED || !job.error().empty()) {
+    return FailedEnd(job.error());
+  }
+  if (phase == v1::JOB_PHASE_STOPPED) return StoppedEnd();
+  if (phase == v1::JOB_PHASE_DONE) {
+    const bool run_goes_on =
+        std::ranges::any_of(job.workers(), &v1::WorkerProgress::reports_end,
+                            &v1::WorkerReport::progress);
+    if (run_goes_on) return std::nullopt;
+    return FinishedEnd();
+  }
+  if (job.replaced_by().empty()) return std::nullopt;
+  return RunEnd{kExitFailure, "was replaced by job " + job.replaced_by()};
+}
+
+uint64_t FindLastSession(const v1::JobReport& job) {
   uint64_t session = 0;
   for (const v1::Member& member : job.state().members()) {
     session = std::max<uint64_t>(session, member.session());
   }
-  std::string id = absl::StrCat("job ", job.state().id(), " ", session);
-  const v1::JobPhase phase = job.state().phase();
-  // A launcher may stop the job as soon as its workers have failed.
-  if (phase == v1::JOB_PHASE_FAILED || !job.error().empty()) {
-    return FailedEnd(std::move(id), job.error());
-  }
-  if (phase == v1::JOB_PHASE_STOPPED) return StoppedEnd(std::move(id));
-  const auto reports_end = [](const v1::WorkerReport& worker) {
-    return worker.progress().reports_end();
-  };
-  if (std::ranges::any_of(job.workers(), reports_end) &&
-      phase == v1::JOB_PHASE_DONE) {
-    return std::nullopt;
-  }
-  if (phase == v1::JOB_PHASE_DONE) return FinishedEnd(std::move(id));
-  if (job.replaced_by().empty()) return std::nullopt;
-  return RunEnd{std::move(id), kExitFailure,
-                "was replaced by job " + job.replaced_by()};
+  return session;
 }
 
 // Returns an empty run, which has not ended, if the job has none.
@@ -120,20 +112,23 @@ absl::Status RunWait::CheckFinished(client::Control& control) {
   const std::optional<RunEnd> of_run = FindEndOfRun(run);
   std::optional<RunEnd> end = live == 0 ? FindEndOfJob(job) : std::nullopt;
   const bool is_first = !std::exchange(has_looked_, true);
-  if (is_first && of_run) earlier_ends_.insert(of_run->id);
-  if (is_first && end) earlier_ends_.insert(end->id);
+  const RunAttempt run_attempt = {run.id(), run.ended()};
+  const JobAttempt job_attempt = {job.state().id(), FindLastSession(job)};
+  if (is_first && of_run) earlier_run_ = run_attempt;
+  if (is_first && end) earlier_job_ = job_attempt;
+  bool is_earlier = earlier_job_ == job_attempt;
 
   if (live > 0 && job.state().phase() == v1::JOB_PHASE_STOPPED) {
     if (!HasLeavingTakenTooLong()) {
       return absl::UnavailableError(absl::StrCat(
           "job ", name_, " was stopped, and its workers have not left"));
     }
-    end = StoppedEnd("");
+    end = StoppedEnd();
+    is_earlier = false;
   }
-  // A run that release 0.9.0 stored has no end date, and is never outdated.
-  if (live == 0 && of_run && !run.is_outdated() &&
-      (run.ended() > 0 || !found.ok())) {
+  if (live == 0 && of_run && !run.is_outdated()) {
     end = of_run;
+    is_earlier = earlier_run_ == run_attempt;
   }
   if (!end) {
     PARAMO_RETURN_IF_ERROR(found.status());
@@ -141,7 +136,7 @@ absl::Status RunWait::CheckFinished(client::Control& control) {
         absl::StrCat("job ", name_, " has not finished, and has ", live,
                      live == 1 ? " live worker" : " live workers"));
   }
-  if (earlier_ends_.contains(end->id)) {
+  if (is_earlier) {
     if (!is_first || earlier_ == Earlier::kSkip) {
       return absl::UnavailableError(
           absl::StrCat("the next run of job ", name_, " has not started"));

@@ -2,8 +2,8 @@
 #pragma once
 
 #include <chrono>
+#include <cstdint>
 #include <optional>
-#include <set>
 #include <string>
 
 #include "absl/status/status.h"
@@ -35,12 +35,26 @@ class RunWait {
   bool has_failed() const { return has_failed_; }
 
  private:
+  // A run or a job can end, be continued by new workers, and end again.
+  struct RunAttempt {
+    uint64_t run = 0;  // the history's id
+    double ended = 0;
+    bool operator==(const RunAttempt&) const = default;
+  };
+  struct JobAttempt {
+    uint64_t job = 0;  // the coordinator's id
+    uint64_t last_session = 0;
+    bool operator==(const JobAttempt&) const = default;
+  };
+
   bool HasLeavingTakenTooLong();
 
   const std::string name_;
   const Earlier earlier_;
   bool has_looked_ = false;
-  std::set<std::string> earlier_ends_;  // the ids of those at the first call
+  // Those that were over at the first call.
+  std::optional<RunAttempt> earlier_run_;
+  std::optional<JobAttempt> earlier_job_;
   // Until when the workers of a stopped job may take to leave.
   std::optional<std::chrono::steady_clock::time_point> leave_deadline_;
   bool has_failed_ = false;
