@@ -120,6 +120,7 @@ void History::RecordEnd(const v1::WorkerHeartbeatRequest& request,
   naming.set_run_label(request.progress().run_label());
   naming.set_begins_run(request.progress().begins_run());
   naming.set_run_id(request.progress().run_id());
+  naming.set_reports_end(request.progress().reports_end());
   Record(job, {}, has_model, date);
 }
 

@@ -47,8 +47,9 @@ v1::Run::State RunStateOf(const v1::JobReport& job) {
   }
   if (job.state().phase() == v1::JOB_PHASE_STOPPED) return v1::Run::STOPPED;
   if (!job.error().empty()) return v1::Run::FAILED;
-  const bool is_done = job.state().phase() == v1::JOB_PHASE_DONE &&
-                       !FindNaming(job).reports_end();
+  // Such workers end their run as a listing, after their job.
+  const bool goes_on = FindNaming(job).reports_end() && !job.is_listing();
+  const bool is_done = job.state().phase() == v1::JOB_PHASE_DONE && !goes_on;
   return is_done ? v1::Run::FINISHED : v1::Run::INTERRUPTED;
 }
 

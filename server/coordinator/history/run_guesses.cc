@@ -14,10 +14,9 @@ constexpr double kSameFailureSeconds = 60;
 
 }  // namespace
 
-// The label of paramo-worker may differ between its releases.
 bool SeemsToGoOn(const v1::Run& run, const v1::JobReport& job) {
   const std::string& label = FindNaming(job).run_label();
-  return label.empty() || IsOfWorkerProgram(job) || label == run.label();
+  return label.empty() || label == run.label();
 }
 
 // The label of paramo-worker is only a file name, which can be the same on each
@@ -25,9 +24,7 @@ bool SeemsToGoOn(const v1::Run& run, const v1::JobReport& job) {
 bool SeemsToResume(const v1::Run& run, const v1::JobReport& job) {
   if (run.state() == v1::Run::FINISHED) return false;
   if (IsOfWorkerProgram(job)) {
-    const v1::RunSource& source = run.source();
-    return job.first_job() ==
-           (source.first_job() != 0 ? source.first_job() : source.job());
+    return job.first_job() == run.source().first_job();
   }
   const v1::WorkerProgress& naming = FindNaming(job);
   return !BeginsRun(job) && !run.label().empty() &&

@@ -1,6 +1,6 @@
 // Tells which run a job's report belongs to if the two cannot be compared by
-// their run ids. Workers of release 0.10.0 report no id, and neither do those
-// that have no model, or that fail before they have created their job.
+// their run ids. docs/internals/coordinator.md#runs-without-an-id says which
+// workers report no id, and which rules serve only release 0.10.0.
 #pragma once
 
 namespace paramo {

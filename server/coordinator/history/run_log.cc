@@ -22,10 +22,12 @@ constexpr double kUnsavedSecondsMax = 60;
 constexpr double kAtOnce = 0;
 constexpr char kModelJobSuffix[] = "-job";
 
-// Whether the run has failed, or was stopped, before its first step.
-bool IsFailedStart(const v1::Run& run) {
-  return (run.state() == v1::Run::FAILED || run.state() == v1::Run::STOPPED) &&
-         run.source().job() == 0;
+bool IsOpen(const v1::Run& run) {
+  return run.state() == v1::Run::RUNNING || run.state() == v1::Run::INTERRUPTED;
+}
+
+bool HasEndedBeforeFirstStep(const v1::Run& run) {
+  return !IsOpen(run) && run.source().job() == 0;
 }
 
 bool HaveRunIds(const v1::Run& run, const v1::JobReport& job) {
@@ -44,6 +46,13 @@ bool IsGoingOn(const RunRecorder& recorder, const v1::JobReport& job) {
 bool IsResumedBy(const v1::Run& run, const v1::JobReport& job) {
   if (!HaveRunIds(run, job)) return SeemsToResume(run, job);
   return run.state() != v1::Run::FINISHED &&
+         run.run_id() == FindNaming(job).run_id();
+}
+
+// Whether `job`, which has failed without a step, repeats the failure of `run`.
+bool IsSameFailure(const v1::Run& run, const v1::JobReport& job, double now) {
+  if (!HaveRunIds(run, job)) return SeemsSameFailure(run, job, now);
+  return run.state() == v1::Run::FAILED &&
          run.run_id() == FindNaming(job).run_id();
 }
 
@@ -187,7 +196,8 @@ RunPtr RunLog::FindSuccessor(uint32_t job) const {
 RunRecorder* RunLog::FindLastTrained(const std::string& job) {
   for (auto entry = runs_.rbegin(); entry != runs_.rend(); ++entry) {
     const RunPtr run = entry->second.run();
-    if (run->job() == job && !IsFailedStart(*run)) return &entry->second;
+    if (run->job() == job && !HasEndedBeforeFirstStep(*run))
+      return &entry->second;
   }
   return nullptr;
 }
@@ -222,10 +232,13 @@ RunRecorder* RunLog::SelectForEnd(const v1::JobReport& job, HasModel has_model,
   }
   const RunPtr newest = FindNewest(job.spec().name());
   if (state == v1::Run::FINISHED) {  // as a script that only evaluates
-    const bool confirms = newest != nullptr && newest->state() == state;
-    return confirms ? &runs_.at(newest->id()) : nullptr;
-  }
-  if (newest != nullptr && SeemsSameFailure(*newest, job, now)) {
+    if (newest != nullptr && newest->state() == state) {
+      return &runs_.at(newest->id());
+    }
+    // The repeat of a promoted day must end a wait, unless a later day is open.
+    const bool is_open = newest != nullptr && IsOpen(*newest);
+    if (!FindNaming(job).reports_end() || is_open) return nullptr;
+  } else if (newest != nullptr && IsSameFailure(*newest, job, now)) {
     return &runs_.at(newest->id());
   }
   if (last != nullptr) InterruptIfRunning(*last);

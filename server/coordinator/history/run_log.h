@@ -25,7 +25,8 @@ using HasModel = absl::FunctionRef<bool(const std::string&)>;
 // Invariants
 //   1. Of the runs of one job name, only the newest can be running.
 //   2. At most kEndedRunsMax runs have ended.
-//   3. A run begins only with a step, an evaluation, a failure or a stop.
+//   3. A run begins only with a step, an evaluation, a failure, a stop, or the
+//      report of a worker with `reports_end`.
 //   4. A run that has ended before its first step is never continued. It is
 //      forgotten if the job's previous run continues.
 class RunLog {

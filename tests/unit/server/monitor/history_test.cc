@@ -117,6 +117,7 @@ class HistoryTest : public ::testing::Test {
     request.mutable_listing()->set_error(error);
     request.mutable_listing()->set_is_failure(!error.empty());
     request.mutable_progress()->set_run_id(job.run_id);
+    request.mutable_progress()->set_reports_end(job.reports_end);
     request.mutable_progress()->set_model(job.model);
     request.mutable_progress()->set_run_label(job.label);
     request.mutable_progress()->set_begins_run(job.begins_run);
@@ -275,6 +276,22 @@ TEST_F(HistoryTest, ARunThatReportsItsEndOutlastsItsJob) {
   EXPECT_THAT(Summaries(), ElementsAre("a FAILED 3 60"));
   FailStart(job, "");
   EXPECT_THAT(Summaries(), ElementsAre("a FINISHED 3 60"));
+}
+
+TEST_F(HistoryTest, TheRepeatOfADayHasAResultUnlessALaterDayIsOpen) {
+  const TrainingJob repeat = {.label = "a", .run_id = 5, .reports_end = true};
+  FailStart(repeat, "");
+  FailStart(repeat, "");
+  EXPECT_THAT(Summaries(), ElementsAre("a FINISHED 0 0"));
+  TrainingJob job = {.label = "b", .run_id = 7, .reports_end = true};
+  Train(job, 3);
+  End(job);
+  FailStart(repeat, "");
+  EXPECT_THAT(Summaries(), ElementsAre("a FINISHED 0 0", "b INTERRUPTED 3 60"));
+  FailStart(job, "refused");
+  FailStart(repeat, "");
+  EXPECT_THAT(Summaries(),
+              ElementsAre("a FINISHED 0 0", "b FAILED 3 60", "a FINISHED 0 0"));
 }
 
 TEST_F(HistoryTest, AStopEndsOnlyAStartWhoseRunHasNotEnded) {
