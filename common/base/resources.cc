@@ -42,11 +42,15 @@ uint64_t ParseCpus(absl::string_view text) {
 }  // namespace
 
 uint64_t AvailableMemory() {
-  const auto ram =
-      static_cast<uint64_t>(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE));
   return std::min(
-      {ram, ReadCgroupLimits(ReadFile).memory_bytes, AddressSpaceLimit() / 2});
+      {MachineMemory(), ContainerMemory(), AddressSpaceLimit() / 2});
 }
+
+uint64_t MachineMemory() {
+  return static_cast<uint64_t>(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE));
+}
+
+uint64_t ContainerMemory() { return ReadCgroupLimits(ReadFile).memory_bytes; }
 
 uint64_t AddressSpaceLimit() {
   static_assert(RLIM_INFINITY == kUnlimited);

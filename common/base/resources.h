@@ -17,6 +17,12 @@ inline constexpr uint64_t kUnlimited = std::numeric_limits<uint64_t>::max();
 // mappings that are reserved but not resident.
 uint64_t AvailableMemory();
 
+// Returns the RAM in bytes.
+uint64_t MachineMemory();
+
+// Returns the cgroup's memory limit in bytes, or kUnlimited.
+uint64_t ContainerMemory();
+
 // Returns the smaller of RLIMIT_AS and RLIMIT_DATA in bytes, or kUnlimited.
 uint64_t AddressSpaceLimit();
 

@@ -428,7 +428,7 @@ Result ServerMemory(const Observation& seen) {
                          : NAN;
       },
       kMemoryShareMax, "of the memory limit",
-      "add servers or raise --memory-limit");
+      "add servers, or give them more memory");
 }
 
 Result SnapshotAge(const Observation& seen) {

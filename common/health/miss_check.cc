@@ -13,25 +13,45 @@ namespace {
 constexpr double kPacingShare = 0.5;
 
 // Rounds up to a whole number, because --memory-limit refuses most fractions.
-std::string LimitText(double bytes) {
-  if (bytes > 0x1p33)
-    return absl::StrFormat("%.0fGiB", std::ceil(bytes / 0x1p30));
-  return absl::StrFormat("%.0fMiB", 64 * std::ceil(bytes / 0x1p26));
+double RoundLimit(double bytes) {
+  const double unit = bytes > 0x1p33 ? 0x1p30 : 0x1p26;
+  return unit * std::ceil(bytes / unit);
 }
 
-// With Zipf keys, misses are proportional to ln(rows / rows in memory), so the
-// geometric mean halves them.
+std::string LimitText(double bytes) {
+  if (bytes > 0x1p33) return absl::StrFormat("%.0fGiB", bytes / 0x1p30);
+  return absl::StrFormat("%.0fMiB", bytes / 0x1p20);
+}
+
+// Never names a --memory-limit that the container or the machine cannot give.
 std::string AdviseMemory(const Process& server) {
   const double limit = MetricOf(server, "paramo_memory_limit_bytes");
   const double wanted = MetricOf(server, "paramo_memory_wanted_bytes");
   if (!(wanted > limit)) {
-    return "the tables' own budgets evict the rows; raise them with `paramo "
-           "table alter TABLE --memory-budget SIZE`";
+    return "the tables in use fit into memory; if the misses last, raise the "
+           "tables' own budgets with `paramo table alter TABLE "
+           "--memory-budget SIZE`";
   }
-  return absl::StrCat("--memory-limit ", LimitText(wanted),
-                      " would hold all rows, and ",
-                      LimitText(std::sqrt(wanted * limit)),
-                      " would about halve the misses of skewed keys");
+  const double all = RoundLimit(wanted);
+  const double machine = MetricOf(server, "paramo_machine_memory_bytes");
+  if (machine > 0 && all > machine) {
+    return absl::StrCat("the tables in use need ", LimitText(all),
+                        ", but the machine has ", LimitText(machine),
+                        "; add servers");
+  }
+  // With Zipf keys, misses are proportional to ln(rows / rows in memory), so
+  // the geometric mean halves them.
+  const std::string effects =
+      absl::StrCat(LimitText(all), " would hold the tables in use, and ",
+                   LimitText(RoundLimit(std::sqrt(wanted * limit))),
+                   " would about halve the misses of skewed keys");
+  const double container = MetricOf(server, "paramo_container_memory_bytes");
+  if (container > 0 && all > container) {
+    return absl::StrCat(
+        "a container with ", effects, "; it has ", LimitText(container),
+        limit < container ? ", and its --memory-limit must rise with it" : "");
+  }
+  return absl::StrCat("--memory-limit ", effects);
 }
 
 }  // namespace

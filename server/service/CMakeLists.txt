@@ -10,7 +10,7 @@ paramo_library(server/service
     peers/checkpoint_sender.cc peers/checkpoint_taker.cc peers/peer_links.cc
     peers/peer_queue.cc peers/peer_service.cc peers/replica_io.cc
     peers/rebuild_limiter.cc peers/replica_port.cc peers/peer_outbox.cc
-    storage/commit_hints.cc storage/log_budget.cc storage/memory_plan.cc
+    storage/commit_hints.cc storage/log_budget.cc storage/derived_sizes.cc
     storage/memory_governor.cc storage/process_memory.cc
     storage/row_damage.cc storage/server_log.cc storage/server_storage.cc storage/storage_monitor.cc
     storage/disk_latency.cc storage/leftover_copies.cc storage/table_growth.cc

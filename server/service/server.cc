@@ -41,9 +41,9 @@
 #include "server/service/server_gauges.h"
 #include "server/service/startup/startup_reporter.h"
 #include "server/service/startup/stored_rows.h"
+#include "server/service/storage/derived_sizes.h"
 #include "server/service/storage/disk_latency.h"
 #include "server/service/storage/memory_governor.h"
-#include "server/service/storage/memory_plan.h"
 #include "server/service/storage/process_memory.h"
 #include "server/service/storage/purge_service.h"
 #include "server/service/storage/server_storage.h"
@@ -140,11 +140,12 @@ struct Server::Parts {
   PushPacer pacer{clock, metrics};
   QuotaPacer quota_pacer{clock, options.held_bytes_max / 2};
   QuotaMeter quota_meter{clock, quota_pacer, [this] { BeatNow(); }};
-  HintService hints{metrics,
-                    {.view = [this] { return data_service->view(); },
-                     .shards = [this] { return storage.shards().shards(); },
-                     .requests = &held,
-                     .memory_bytes = options.memory_limit / 64}};
+  HintService hints{
+      metrics,
+      {.view = [this] { return data_service->view(); },
+       .shards = [this] { return storage.shards().shards(); },
+       .requests = &held,
+       .memory_bytes = BufferPlan::Of(options.memory_limit).hints}};
   ServerStorage storage{{.options = options,
                          .clock = clock,
                          .counters = counters,
@@ -157,7 +158,7 @@ struct Server::Parts {
                          .beat_now = [this] { BeatNow(); },
                          .on_fatal = on_fatal}};
   MemoryGovernor memory{
-      {.limit_bytes = options.memory_limit,
+      {.plan = MemoryPlan::Of(options.memory_limit, options.threads),
        .clock = clock,
        .rows = storage.row_memory(),
        .replies = replies,
@@ -291,10 +292,10 @@ absl::Status Server::Parts::CheckReady() {
 // Clients that get no shared memory, for whatever reason, use gRPC.
 void Server::Parts::OfferShm() {
   if (!options.shm) return;
-  const LanePlan plan = PlanLanes(options.memory_limit);
+  const BufferPlan plan = BufferPlan::Of(options.memory_limit);
   ShmLanes::Options lanes;
-  lanes.lanes_max = plan.count_max;
-  lanes.lane_bytes = plan.bytes;
+  lanes.lanes_max = plan.lane_count;
+  lanes.lane_bytes = plan.lane;
   lanes.directory = std::filesystem::absolute(options.data_dir) / "shm";
   // Kubernetes' fsGroup opens all of a volume to a group whenever it is
   // mounted.
@@ -384,7 +385,7 @@ void Server::Parts::SampleHealth() {
   if (!storage.row_memory().exhausted()) return troubles.NoteSuccess(new_rows);
   const absl::Status cause = NameLargestTable(
       absl::ResourceExhaustedError(
-          "the server has no memory for new rows: raise --memory-limit, add "
+          "the server has no memory for new rows: give it more memory, add "
           "servers or drop tables"),
       &storage.rows(), *view);
   troubles.NoteFailure(new_rows, cause.message(), kRequestPatience);

@@ -25,7 +25,7 @@ struct ServerOptions {
   std::string zone;  // may be empty
   std::vector<std::string> coordinators;
   // In this group 0 stands for a value derived from the available CPUs and
-  // memory (memory_plan.h).
+  // memory (derived_sizes.h).
   int threads = 0;  // completion queues, and so the strands' parallelism
   uint64_t memory_limit = 0;  // bytes
   size_t held_bytes_max = 0;

@@ -3,6 +3,7 @@
 #include <functional>
 #include <utility>
 
+#include "common/base/resources.h"
 #include "common/strand/task_timer.h"
 
 namespace paramo {
@@ -21,6 +22,13 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
         [&] { return static_cast<double>(replies.held()); });
   gauge("paramo_memory_limit_bytes", "Memory limit of the server",
         [&] { return static_cast<double>(options.memory_limit); });
+  gauge("paramo_machine_memory_bytes", "RAM of the server's machine",
+        [] { return static_cast<double>(MachineMemory()); });
+  gauge("paramo_container_memory_bytes",
+        "Memory limit of the server's container at the start; 0 if it has none",
+        [bytes = ContainerMemory()] {
+          return bytes < MachineMemory() ? static_cast<double>(bytes) : 0.0;
+        });
   gauge("paramo_row_memory_limit_bytes", "Part of the limit that is for rows",
         [&] { return static_cast<double>(storage.row_memory().capacity()); });
   gauge("paramo_row_memory_bytes", "Memory of rows and their indexes",
@@ -28,11 +36,11 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
   gauge("paramo_row_overhead_bytes", "Row memory that eviction cannot release",
         [&] { return static_cast<double>(storage.row_memory().overhead()); });
   gauge("paramo_memory_wanted_bytes",
-        "Memory limit that would hold all rows; 0 while they fit", [&] {
+        "Memory limit that would hold the tables in use; 0 while all fit", [&] {
           const RowMemory& rows = storage.row_memory();
           if (rows.share() == kUnlimited) return 0.0;
           return static_cast<double>(MemoryPlan::LimitFor(
-              rows.demand() + rows.overhead() - rows.reserved()));
+              rows.SumActiveDemand() + rows.overhead() - rows.reserved()));
         });
   gauge("paramo_miss_time_share",
         "Share of the last seconds in which evicted rows kept the server busy",

@@ -10,9 +10,11 @@
 #include "common/base/daemon.h"
 #include "common/base/log.h"
 #include "common/base/parent_watch.h"
+#include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/blob/store_locations.h"
 #include "common/config/config.h"
+#include "common/config/memory_limit.h"
 #include "common/config/paths.h"
 #include "common/config/value.h"
 #include "common/tls/flags.h"
@@ -21,7 +23,7 @@
 #include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
 #include "server/service/server.h"
-#include "server/service/storage/memory_plan.h"
+#include "server/service/storage/derived_sizes.h"
 #include "server/store/disk/data_dir.h"
 
 namespace paramo {
@@ -57,6 +59,9 @@ void DeclareResources(Config& config, ServerOptions& server) {
   size("memory-limit", server.memory_limit, {kMemoryLimitMin},
        "memory to use; rows that do not fit are evicted to disk")
       .Default("from cgroup, rlimits and RAM");
+  config.Check([&server] {
+    return CheckMemoryLimit(server.memory_limit, ContainerMemory());
+  });
   config
       .Size("disk-limit", server.disk_limit, {kSmallestDiskLimit},
             "disk space to use; at this size the disk counts as full")

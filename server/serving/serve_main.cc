@@ -19,6 +19,7 @@
 #include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/config/config.h"
+#include "common/config/memory_limit.h"
 #include "common/config/paths.h"
 #include "common/tls/flags.h"
 #include "common/transport/server/insecure.h"
@@ -153,6 +154,12 @@ void DeclareProcess(Config& config, Options& options) {
       .Size("memory-limit", options.memory_limit, {kMemoryLimitMin},
             "memory to use; other rows are served from disk")
       .Default("from cgroup, rlimits and RAM");
+  config.Check([&options] {
+    // The default is never below the minimum, even in a smaller container.
+    return CheckMemoryLimit(
+        options.memory_limit,
+        std::max<uint64_t>(ContainerMemory(), kMemoryLimitMin));
+  });
   config.Text("data-dir", replica.data_dir, "the directory for rows on disk")
       .Unit("DIR")
       .Default("$TMPDIR or /var/tmp");

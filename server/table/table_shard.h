@@ -358,7 +358,11 @@ class TableShard {
   void NoteNotStored(Key key);
 
   // The caller counts keys, and FetchBack counts reads.
-  void CountKeys(size_t count) { hits_.AddKeys(count); }
+  void CountKeys(size_t count) {
+    hits_.AddKeys(count);
+    row_budget_.NoteUse(count);
+    stub_budget_.NoteUse(count);
+  }
   const HitCounts& hits() const { return hits_; }
 
   uint64_t resident_rows() const { return rows_.size(); }

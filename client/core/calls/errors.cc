@@ -451,7 +451,7 @@ std::string HintFor(Code code, uint32_t reason) {
              "storage; to leave out such gradients, run `paramo table alter "
              "TABLE --non-finite skip`";
     case Reason::kRows:
-      return "drop a table, raise the servers' --memory-limit, or use more "
+      return "drop a table, give the servers more memory, or use more "
              "servers";
     case Reason::kStore:
       return "a row cannot be read from its server's disk: check that disk, "

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "common/base/log.h"
+
 namespace paramo {
 namespace {
 
@@ -20,11 +22,14 @@ constexpr double kCriticalSlowdown = 8;
 }  // namespace
 
 MemoryGovernor::MemoryGovernor(Context context)
-    : context_(std::move(context)),
-      plan_(MemoryPlan::Of(context_.limit_bytes)),
-      policy_(plan_) {}
+    : context_(std::move(context)), policy_(context_.plan) {}
 
 void MemoryGovernor::Start() {
+  if (context_.measure() == 0) {
+    LogWarning(
+        "/proc/self/status shows no resident memory, so requests may take the "
+        "server beyond its --memory-limit; mount /proc");
+  }
   thread_.Start("memory-governor", [this] {
     Rebalance();
     return kPeriod;
@@ -38,6 +43,7 @@ void MemoryGovernor::Rebalance() {
     now = Read();
   }
   context_.rows.SetCapacity(policy_.Step(now));
+  if (++steps_ % CapacityPolicy::kStepsPerSecond == 0) context_.rows.WeighUse();
 }
 
 CapacityPolicy::Reading MemoryGovernor::Read() {
@@ -53,9 +59,9 @@ bool MemoryGovernor::AdmitMeasured(uint64_t bytes) {
   // The measurement includes this request and its reply.
   const uint64_t used = Measure();
   if (used <= Marks().slow) return true;
-  double rate = std::max(
-      kSlowBytesPerSecondMin,
-      kSlowLimitsPerSecond * static_cast<double>(context_.limit_bytes));
+  double rate =
+      std::max(kSlowBytesPerSecondMin,
+               kSlowLimitsPerSecond * static_cast<double>(context_.plan.limit));
   // Waiting longer helps only while rows can make room.
   const RowMemory& rows = context_.rows;
   if (used > Marks().critical && rows.capacity() > policy_.capacity_min()) {

@@ -28,7 +28,7 @@ class MemoryGovernor {
  public:
   // All referenced objects outlive the governor.
   struct Context {
-    uint64_t limit_bytes;
+    MemoryPlan plan;
     const Clock& clock;
     RowMemory& rows;
     const Budget& replies;
@@ -52,18 +52,21 @@ class MemoryGovernor {
            AdmitMeasured(bytes);
   }
 
-  // Moves the capacity of the rows by one step. One thread at a time.
+  // Moves the capacity and the shares of the rows by one step. One thread at a
+  // time.
   void Rebalance();
 
  private:
   bool AdmitMeasured(uint64_t bytes);
   uint64_t Measure();
   CapacityPolicy::Reading Read();
-  AdmissionMarks Marks() const { return plan_.MarksFor(context_.rows.used()); }
+  AdmissionMarks Marks() const {
+    return context_.plan.MarksFor(context_.rows.used());
+  }
 
   const Context context_;
-  const MemoryPlan plan_;
   CapacityPolicy policy_;
+  uint64_t steps_ = 0;
 
   // Bytes to admit before the next measurement. Relaxed: it orders nothing.
   std::atomic<int64_t> credit_{0};

@@ -22,16 +22,23 @@ constexpr uint64_t kFileBytesMax = (uint64_t{48} << 20) + kLogKeptBytes;
 
 uint64_t MeasureProcessMemory() {
   std::ifstream status("/proc/self/status");
-  uint64_t bytes = 0;
+  return ReadProcessMemory(status);
+}
+
+uint64_t ReadProcessMemory(std::istream& status) {
+  uint64_t parts = 0;
+  uint64_t total = 0;
   for (std::string field; status >> field;) {
     uint64_t kib = 0;
     if (field.starts_with("Rss") && status >> kib) {
-      bytes +=
+      parts +=
           field == "RssFile:" ? std::min(kib << 10, kFileBytesMax) : kib << 10;
+    } else if (field == "VmRSS:" && status >> kib) {
+      total = kib << 10;
     }
     status.ignore(std::numeric_limits<std::streamsize>::max(), '\n');
   }
-  return bytes;
+  return parts > 0 ? parts : total;
 }
 
 uint64_t MeasureCacheRoom() {

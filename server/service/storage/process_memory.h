@@ -2,12 +2,16 @@
 #pragma once
 
 #include <cstdint>
+#include <iosfwd>
 
 namespace paramo {
 
 // Returns the resident bytes, without mapped files that the kernel can reclaim
 // at little cost. Returns 0 without /proc. Cost: reads one small file.
 uint64_t MeasureProcessMemory();
+// The same for the text of a /proc/PID/status. All mapped files count if it has
+// only the total, as under gVisor.
+uint64_t ReadProcessMemory(std::istream& status);
 
 // Returns free memory of the heap and of row blocks to the kernel.
 // Cost: delays allocations on other threads while it runs.

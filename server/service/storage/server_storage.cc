@@ -16,7 +16,7 @@
 #include "server/service/startup/start_verdict.h"
 #include "server/service/startup/stored_meta.h"
 #include "server/service/startup/stored_rows.h"
-#include "server/service/storage/memory_plan.h"
+#include "server/service/storage/derived_sizes.h"
 #include "server/store/disk/marks.h"
 
 namespace paramo {
@@ -72,7 +72,7 @@ size_t MappedLogBytes(const ServerOptions& options) {
 ServerStorage::ServerStorage(Context context)
     : context_(std::move(context)),
       options_(context_.options),
-      memory_plan_(MemoryPlan::Of(options_.memory_limit)),
+      memory_plan_(MemoryPlan::Of(options_.memory_limit, options_.threads)),
       row_memory_(memory_plan_.rows, memory_plan_.overdraft) {}
 
 absl::Status ServerStorage::Open() {

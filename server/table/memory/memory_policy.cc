@@ -1,11 +1,15 @@
 #include "server/table/memory/memory_policy.h"
 
 #include <algorithm>
+#include <cmath>
 
+#include "common/base/limits.h"
 #include "common/base/resources.h"
 
 namespace paramo {
 namespace {
+
+constexpr uint64_t kMebibyte = uint64_t{1} << 20;
 
 // Code, stacks, the log's buffer, flushes, merges and requests.
 constexpr uint64_t kPlannedBaseBytes = uint64_t{256} << 20;
@@ -15,7 +19,11 @@ constexpr uint64_t kLeastBaseBytes = uint64_t{96} << 20;
 constexpr uint64_t kFlushBytesMax = uint64_t{128} << 20;
 // What snapshots, copies and requests that are not admitted yet may allocate
 // before rows have made room.
-constexpr uint64_t kSuddenBytes = uint64_t{80} << 20;
+constexpr uint64_t kLeastSuddenBytes = uint64_t{80} << 20;
+// The requests of a burst that are admitted before a measurement shows them.
+constexpr uint64_t kBurstBytesMax = uint64_t{128} << 20;
+// The stacks and scratch vectors that a request thread touches in a burst.
+constexpr uint64_t kThreadBytes = kMebibyte;
 // The distance between the level of the rows and the marks of admission.
 constexpr uint64_t kMarkBytes = uint64_t{16} << 20;
 
@@ -23,6 +31,14 @@ constexpr int kRowsGrowPercent = 85;
 constexpr int kRowsShrinkPercent = 87;
 constexpr int kSlowPercent = 90;
 constexpr int kCriticalPercent = 93;
+
+constexpr double kUseHalfLifeSeconds = 10;
+// A backup sees no pulls, and so has half the use of its primary.
+constexpr double kSimilarUseRatio = 4;
+constexpr double kNoticedWeightRatio = 1.25;
+// Evicting from a pool of one block would free little, and would slow down each
+// request of its shard.
+constexpr uint64_t kSmallPoolBytes = uint64_t{64} << 10;
 
 uint64_t Minus(uint64_t bytes, uint64_t taken) {
   return bytes - std::min(bytes, taken);
@@ -35,14 +51,44 @@ uint64_t RoomForChanges(const PoolState& pool) {
 
 }  // namespace
 
-MemoryPlan MemoryPlan::Of(uint64_t limit) {
+BufferPlan BufferPlan::Of(uint64_t limit) {
+  // The largest message, with the read blocks that it pins.
+  constexpr uint64_t kOneMessage = kMessageBytesMax + 8 * kMebibyte;
+  const auto part = [limit](uint64_t divisor, uint64_t min, uint64_t max) {
+    return std::clamp(limit / divisor / kMebibyte * kMebibyte, min, max);
+  };
+  // A client fills its lane before the server can refuse the request, so all
+  // lanes must fit between the marks of admission and the limit.
+  const uint64_t lanes = limit / 16;
+  const uint64_t lane = part(256, 8 * kMebibyte, kShmLaneBytes);
+  return {.held = part(8, kOneMessage, kHeldBytesDefault),
+          .replies = part(8, kOneMessage, kReplyBytesDefault),
+          .receive = part(4, 2 * kOneMessage, kReceiveBytesDefault),
+          .log = part(16, kMessageBytesMax, kLogBufferBytesDefault),
+          .log_segment = part(32, 8 * kMebibyte, kLogSegmentBytesDefault),
+          .store_batch = std::min(limit / 32, 64 * kMebibyte),
+          .store_batches = limit / 32,
+          .hints = limit / 64,
+          .free_heap = std::min(limit / 8, 512 * kMebibyte),
+          // Each arena keeps up to 64 MiB of free memory.
+          .heap_arenas = std::max<uint64_t>(limit / (1024 * kMebibyte), 1),
+          .lane = lane,
+          .lane_count = std::clamp<uint64_t>(lanes / lane, 1, kShmLanesMax)};
+}
+
+MemoryPlan MemoryPlan::Of(uint64_t limit, int threads) {
   MemoryPlan plan = {.limit = limit};
   plan.rows = std::max(Minus(limit / 5 * 4, kPlannedBaseBytes), limit / 8);
   plan.overdraft = std::min(plan.rows / 2, limit / 12);
   plan.indexes = plan.rows / 5 * 2;
   plan.others = kLeastBaseBytes + std::min(limit / 16, kFlushBytesMax);
+  const BufferPlan buffers = BufferPlan::Of(limit);
+  const uint64_t burst = buffers.lane * buffers.lane_count +
+                         std::min(limit / 8, kBurstBytesMax) +
+                         static_cast<uint64_t>(threads) * kThreadBytes;
+  plan.sudden = std::max(burst, kLeastSuddenBytes);
   plan.level = std::min(plan.Percent(kRowsGrowPercent),
-                        Minus(limit, kSuddenBytes + kMarkBytes));
+                        Minus(limit, plan.sudden + kMarkBytes));
   return plan;
 }
 
@@ -56,7 +102,7 @@ AdmissionMarks MemoryPlan::MarksFor(uint64_t row_bytes) const {
   const AdmissionMarks marks = {Percent(kSlowPercent),
                                 Percent(kCriticalPercent)};
   if (row_bytes <= rows + overdraft / 4) return marks;
-  const uint64_t slow = Minus(limit, kSuddenBytes);
+  const uint64_t slow = Minus(limit, sudden);
   return {std::min(marks.slow, slow),
           std::min(marks.critical, slow + kMarkBytes)};
 }
@@ -102,14 +148,45 @@ uint64_t IndexBytesToCharge(const MemoryPlan& plan, uint64_t actual,
   return std::max(actual, std::min(needed, plan.indexes));
 }
 
-uint64_t ComputeShare(std::vector<uint64_t> demands, uint64_t room) {
-  std::ranges::sort(demands);
-  for (size_t i = 0; i < demands.size(); ++i) {
-    const uint64_t share = room / (demands.size() - i);
-    if (demands[i] > share) return share;
-    room -= demands[i];
+double FadingOf(uint64_t used_bytes, uint64_t capacity) {
+  const double by_use = 2 * static_cast<double>(used_bytes) /
+                        static_cast<double>(std::max<uint64_t>(capacity, 1));
+  return std::exp2(-std::min(1 / kUseHalfLifeSeconds, by_use));
+}
+
+void PoolWeight::Weigh(Pool pool, double busiest_keys) {
+  // Dense layers have few keys, but every step uses all of them.
+  const double enough_keys = std::min(busiest_keys / kSimilarUseRatio,
+                                      static_cast<double>(pool.records));
+  const double part = pool.demand <= kSmallPoolBytes
+                          ? 1
+                          : std::min(1.0, keys_ / std::max(enough_keys, 1.0));
+  held_ = std::max({held_, part * kFull, 1.0});
+  if (held_ >= kFull || held_ > value_ * kNoticedWeightRatio ||
+      held_ < value_ / kNoticedWeightRatio) {
+    value_ = static_cast<uint32_t>(std::lround(held_));
+  }
+}
+
+uint64_t ComputeShare(std::vector<PoolClaim> claims, uint64_t room) {
+  // Whole pools come first, in the order of their demand for a unit of weight.
+  std::ranges::sort(claims, [](const PoolClaim& a, const PoolClaim& b) {
+    return a.demand * b.weight < b.demand * a.weight;
+  });
+  uint64_t weights = 0;
+  for (const PoolClaim& claim : claims) weights += claim.weight;
+  for (const PoolClaim& claim : claims) {
+    const uint64_t share = room * PoolWeight::kFull / weights;
+    if (claim.demand > ShareOfWeight(share, claim.weight)) return share;
+    room -= claim.demand;
+    weights -= claim.weight;
   }
   return kUnlimited;
+}
+
+uint64_t ShareOfWeight(uint64_t full_share, uint32_t weight) {
+  return full_share == kUnlimited ? kUnlimited
+                                  : full_share * weight / PoolWeight::kFull;
 }
 
 // Multiples of the golden ratio spread evenly over [0, 1), and so does every

@@ -1,7 +1,9 @@
 // Decides how a server's memory is divided. It does no I/O and takes no lock.
 // docs/internals/storage.md explains the figures.
 //
+//   limit     -> bounds of buffers    BufferPlan
 //   limit     -> capacity for rows    MemoryPlan, CapacityPolicy
+//   use       -> weight of one pool   FadingOf, PoolWeight
 //   capacity  -> indexes and shares   IndexBytesToCharge, ComputeShare
 //   share     -> slots of one pool    SlotsOfShare
 //   slots     -> changed and kept     NeedOfFlush, RecordsToStore
@@ -20,9 +22,29 @@ struct AdmissionMarks {
   uint64_t critical = 0;
 };
 
-// What follows from the memory limit alone, in bytes.
+// Upper bounds for a server's buffers, in bytes. They add up to more than the
+// limit, because buffers rarely fill together. Admission enforces the sum.
+struct BufferPlan {
+  static BufferPlan Of(uint64_t limit);
+
+  uint64_t held = 0;         // requests in progress, and open rounds
+  uint64_t replies = 0;      // replies in progress
+  uint64_t receive = 0;      // messages that are still arriving
+  uint64_t log = 0;          // records that wait for the disk
+  uint64_t log_segment = 0;  // a restart checks one segment at a time in memory
+  uint64_t store_batch = 0;  // rows that one thread writes to the store
+  uint64_t store_batches = 0;  // those of all threads
+  uint64_t hints = 0;          // announcements that wait for their shard
+  uint64_t free_heap = 0;      // that malloc keeps at the top of its heap
+  uint64_t heap_arenas = 0;    // a count
+  // The shared memory of one local client, and the number of such clients.
+  uint64_t lane = 0;
+  uint64_t lane_count = 0;
+};
+
+// What follows from the memory limit and the request threads, in bytes.
 struct MemoryPlan {
-  static MemoryPlan Of(uint64_t limit);
+  static MemoryPlan Of(uint64_t limit, int threads);
   // The smallest limit whose plan has `row_bytes` for rows.
   static uint64_t LimitFor(uint64_t row_bytes);
 
@@ -34,6 +56,7 @@ struct MemoryPlan {
   uint64_t overdraft = 0;  // by which changed rows may exceed their capacity
   uint64_t indexes = 0;    // the most that the store's indexes take
   uint64_t others = 0;     // the least that the rest of the process will take
+  uint64_t sudden = 0;     // what a burst may take before rows have made room
   uint64_t level = 0;      // up to which further rows may fill the process
 };
 
@@ -77,9 +100,56 @@ class CapacityPolicy {
 uint64_t IndexBytesToCharge(const MemoryPlan& plan, uint64_t actual,
                             uint64_t needed);
 
-// Divides `room` max-min fairly: pools with a demand below the result stay
-// whole, and the others get the result. kUnlimited if all demands fit.
-uint64_t ComputeShare(std::vector<uint64_t> demands, uint64_t room);
+// The factor by which earlier use fades in a second in which the server used
+// `used_bytes` of records. Use is halved in 10 s, or in the time in which the
+// server uses half of its `capacity` if that is longer. A pause or a trickle of
+// requests therefore takes no memory from any pool.
+double FadingOf(uint64_t used_bytes, uint64_t capacity);
+
+// The weight of one pool in the division of the capacity, from 1 to kFull:
+//
+//   kFull * min(1, max(4 * keys / keys of the busiest pool, keys / records))
+//
+// where `keys` is the faded count of the keys that were pulled or pushed.
+//
+// Invariants:
+//   1. Pools with similar use have the full weight, and so equal shares.
+//   2. A weight starts full, rises at once, and falls no faster than use fades.
+//   3. A small change of the use changes no weight, and so evicts no rows.
+class PoolWeight {
+ public:
+  static constexpr uint32_t kFull = 256;
+
+  // Both are called once a second: Count for all pools, and then Weigh.
+  void Count(uint64_t keys, double fading) {
+    keys_ = keys_ * fading + static_cast<double>(keys);
+    held_ *= fading;
+  }
+  struct Pool {
+    uint64_t records = 0;  // including evicted ones
+    uint64_t demand = 0;   // their bytes
+  };
+  void Weigh(Pool pool, double busiest_keys);
+
+  double keys() const { return keys_; }
+  uint32_t value() const { return value_; }
+  bool is_idle() const { return value_ <= kFull / 16; }
+
+ private:
+  double keys_ = 0;
+  double held_ = kFull;  // the faded peak of the formula
+  uint32_t value_ = kFull;
+};
+
+// Divides `room` by weighted max-min fairness, and returns the share of a pool
+// with the full weight. A pool stays whole if its demand is at most
+// ShareOfWeight. kUnlimited if all demands fit.
+struct PoolClaim {
+  uint64_t demand = 0;  // bytes
+  uint32_t weight = PoolWeight::kFull;
+};
+uint64_t ComputeShare(std::vector<PoolClaim> claims, uint64_t room);
+uint64_t ShareOfWeight(uint64_t full_share, uint32_t weight);
 
 // Rounds a share to slots that fill their blocks, which are `below` or `above`.
 // Pools with consecutive serial numbers round differently, so that the sum of
@@ -91,8 +161,8 @@ struct SlotChoice {
 };
 uint64_t SlotsOfShare(SlotChoice choice, uint64_t serial);
 
-// The part of those slots that holds records between two steps. The others take
-// the rows that arrive, so that a step allocates no block.
+// The number of records that a pool with `slots` keeps between two steps. The
+// other slots take the rows that arrive, so that a step allocates no block.
 constexpr uint64_t RecordsOfSlots(uint64_t slots) { return slots - slots / 32; }
 
 // Announced rows take at most half of a budget, and so do the rows that await

@@ -24,19 +24,19 @@ void PoolBudget::Update(uint64_t configured, RowMemory* memory) {
   slot_bytes_ = kUnlimited;
   bytes_ = configured;
   uint64_t slots = 0;
+  const uint64_t share =
+      account_ != nullptr && memory != nullptr ? account_->share() : kUnlimited;
   // A pool within its share keeps the faster path that pins no rows.
-  if (account_ != nullptr && memory != nullptr &&
-      ComputeDemand() > memory->share()) {
-    slots = SlotsOfShare(pool_.arena().FillingRows(memory->share() / cost()),
+  if (share != kUnlimited && ComputeDemand() > share) {
+    slots = SlotsOfShare(pool_.arena().FillingRows(share / cost()),
                          account_->serial());
     slot_bytes_ = slots * pool_.stride();
     bytes_ = std::min(bytes_, RecordsOfSlots(slots) * pool_.stride());
   }
   // Deleted records must not compete with the rows of other pools. The budget
   // makes the evictor visit this pool.
-  if (memory != nullptr && memory->share() != kUnlimited &&
-      CountSurplusSlots() > 0) {
-    bytes_ = std::min(bytes_, memory->share() / cost() * pool_.stride());
+  if (share != kUnlimited && CountSurplusSlots() > 0) {
+    bytes_ = std::min(bytes_, share / cost() * pool_.stride());
     const uint64_t needed = pool_.slots() - CountSurplusSlots();
     slot_bytes_ = std::min(slot_bytes_, needed * pool_.stride());
   }
@@ -68,6 +68,10 @@ uint64_t PoolBudget::wanted_records() const {
   return std::max({pool_.size() + evicted_, pool_.slots(), expected_});
 }
 
+uint64_t PoolBudget::demanded_records() const {
+  return std::min(wanted_records(), configured_ / pool_.stride());
+}
+
 // The slots that all records together would not fill; 0 if they are few.
 uint64_t PoolBudget::CountSurplusSlots() const {
   const uint64_t records = std::max(pool_.size() + evicted_, expected_);
@@ -82,8 +86,7 @@ uint64_t PoolBudget::cost() const {
 
 // The unused part of the last block counts, because eviction can release it.
 uint64_t PoolBudget::ComputeDemand() const {
-  const uint64_t records =
-      std::min(wanted_records(), configured_ / pool_.stride());
+  const uint64_t records = demanded_records();
   if (records == 0) return 0;
   const RowArena& arena = pool_.arena();
   const uint64_t slots =
@@ -99,13 +102,14 @@ void PoolBudget::Report() {
   if (memory_ == nullptr) return;
   if (account_ == nullptr) {
     if (wanted_records() == 0) return;
-    account_ = std::make_unique<RowMemory::Account>(*memory_);
+    account_ = std::make_unique<RowMemory::Account>(*memory_, &keys_used_);
   }
   account_->Set(
       {.rows = reported_block_bytes_ + pool_.slots() * RowPool::kOverheadBytes,
        .demand = ComputeDemand(),
        .overhead = kUsedPoolBytes,
-       .surplus = CountSurplusSlots() * cost()});
+       .surplus = CountSurplusSlots() * cost(),
+       .records = demanded_records()});
 }
 
 }  // namespace paramo

@@ -1,6 +1,7 @@
 // The memory budget of one RowPool, and its account with the server.
 #pragma once
 
+#include <atomic>
 #include <cstddef>
 #include <cstdint>
 #include <memory>
@@ -37,13 +38,20 @@ class PoolBudget {
   uint64_t evicted() const { return evicted_; }
   void NoteChange(size_t records = 1);
 
-  // Loads what bytes and evicted return.
+  // Counts keys that are pulled or pushed. The pool's share follows them.
+  void NoteUse(size_t keys) {
+    keys_used_.store(keys_used_.load(std::memory_order_relaxed) + keys,
+                     std::memory_order_relaxed);
+  }
+
+  // Loads what bytes, evicted and NoteUse read.
   [[gnu::always_inline]] void PrefetchFields() const {
-    Prefetch(&bytes_, sizeof(bytes_) + sizeof(evicted_));
+    Prefetch(&bytes_, sizeof(bytes_) + sizeof(evicted_) + sizeof(keys_used_));
   }
 
  private:
   uint64_t wanted_records() const;
+  uint64_t demanded_records() const;
   uint64_t CountSurplusSlots() const;
   uint64_t ComputeDemand() const;
   uint64_t cost() const;
@@ -53,6 +61,7 @@ class PoolBudget {
   uint64_t configured_ = kUnlimited;
   uint64_t bytes_ = kUnlimited;
   uint64_t evicted_ = 0;
+  std::atomic<uint64_t> keys_used_{0};  // RowMemory reads it on another thread
   uint64_t expected_ = 0;
   uint64_t slot_bytes_ = kUnlimited;
   RowMemory* memory_ = nullptr;

@@ -9,6 +9,7 @@
 #include "common/base/mutex.h"
 #include "common/base/resources.h"
 #include "server/table/load_gate.h"
+#include "server/table/memory/memory_policy.h"
 
 namespace paramo {
 
@@ -25,12 +26,16 @@ class RowMemory {
     uint64_t overhead = 0;  // not evictable, such as the indexes of the store
     uint64_t reserved = 0;  // the part of the overhead that is not allocated
     uint64_t surplus = 0;   // the part of the demand that deletions have freed
+    uint64_t records = 0;   // a count: those that make up the demand
   };
 
   // Counts one table shard for as long as it exists.
   class Account {
    public:
-    explicit Account(RowMemory& memory);
+    // `keys_used` counts the keys that are pulled or pushed, and outlives the
+    // account. Without it, the account keeps the full weight.
+    explicit Account(RowMemory& memory,
+                     const std::atomic<uint64_t>* keys_used = nullptr);
     ~Account();
     Account(const Account&) = delete;
     Account& operator=(const Account&) = delete;
@@ -38,11 +43,25 @@ class RowMemory {
     void Set(const Usage& usage);
     // Counts the server's accounts in the order of their creation.
     uint64_t serial() const { return serial_; }
+    // Bytes of rows that the table shard may keep; kUnlimited while all fit.
+    uint64_t share() const { return ShareOfWeight(memory_.share(), weight_); }
 
    private:
+    friend class RowMemory;
+
     RowMemory& memory_;
-    std::list<Usage>::iterator usage_;
+    const std::atomic<uint64_t>* const keys_used_;
+    std::list<Account*>::iterator place_;
     uint64_t serial_ = 0;
+
+    // Guarded by the memory's mutex.
+    Usage usage_;
+    uint64_t keys_counted_ = 0;
+    uint64_t new_keys_ = 0;  // in the last second
+    PoolWeight use_;
+
+    // A copy of use_.value() for readers without the mutex.
+    std::atomic<uint32_t> weight_{PoolWeight::kFull};
   };
 
   // `overdraft`: the bytes by which rows may exceed the capacity while they
@@ -62,11 +81,16 @@ class RowMemory {
   void SetCapacity(uint64_t capacity);
   uint64_t overdraft() const { return overdraft_; }
 
+  // Weighs the accounts by their recent use. Must be called once a second.
+  // Cost: visits every account.
+  void WeighUse();
+
   uint64_t used() const { return used_; }
   uint64_t overhead() const { return overhead_; }  // part of used()
   uint64_t reserved() const { return reserved_; }  // part of overhead()
-  uint64_t demand() const { return demand_; }
-  // Bytes of rows that one table shard may keep; kUnlimited while all fit.
+  // The demand of the accounts that are not idle. Cost: visits every account.
+  uint64_t SumActiveDemand() const;
+  // The share of an account with the full weight; kUnlimited while all fit.
   uint64_t share() const { return share_; }
   uint64_t generation() const { return generation_; }
 
@@ -122,8 +146,9 @@ class RowMemory {
   LoadGate pushes_;
   std::atomic<int> shards_storing_{0};  // sequentially consistent
 
-  Mutex mu_;
-  std::list<Usage> usages_ ABSL_GUARDED_BY(mu_);
+  mutable Mutex mu_;
+  std::list<Account*> accounts_ ABSL_GUARDED_BY(mu_);
+  uint64_t demand_ ABSL_GUARDED_BY(mu_) = 0;
   uint64_t drift_ ABSL_GUARDED_BY(mu_) = 0;  // bytes changed since Divide
   uint64_t accounts_made_ ABSL_GUARDED_BY(mu_) = 0;
 
@@ -134,7 +159,6 @@ class RowMemory {
   std::atomic<uint64_t> overhead_{0};
   std::atomic<uint64_t> reserved_{0};
   std::atomic<uint64_t> fixed_{0};  // overhead_ - reserved_
-  std::atomic<uint64_t> demand_{0};
   std::atomic<uint64_t> share_{kUnlimited};
   std::atomic<uint64_t> generation_{0};
 };

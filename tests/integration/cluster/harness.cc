@@ -2,9 +2,11 @@
 
 #include <signal.h>
 
+#include <algorithm>
 #include <cstring>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/resources.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/data.pb.h"
@@ -79,13 +81,14 @@ void TestCluster::Node::AwaitReady() {
 void TestCluster::StartCoordinator() {
   const std::string& address = coordinator_port_.address();
   std::vector<std::string> args = FailureFlags(options_.failure_timeout);
-  args.insert(args.end(),
-              {"--listen=" + address, "--metrics-listen=127.0.0.1:0",
-               "--data-dir=" + dir() + "/coordinator",
-               "--balance-after=" + absl::FormatDuration(options_.balance_after),
-               absl::StrCat("--servers=", servers()),
-               absl::StrCat("--replicas=", options_.replicas),
-               absl::StrCat("--shards=", options_.shards)});
+  args.insert(
+      args.end(),
+      {"--listen=" + address, "--metrics-listen=127.0.0.1:0",
+       "--data-dir=" + dir() + "/coordinator",
+       "--balance-after=" + absl::FormatDuration(options_.balance_after),
+       absl::StrCat("--servers=", servers()),
+       absl::StrCat("--replicas=", options_.replicas),
+       absl::StrCat("--shards=", options_.shards)});
   args.insert(args.end(), options_.coordinator_args.begin(),
               options_.coordinator_args.end());
   coordinator_.daemon.Start(std::move(args));
@@ -93,12 +96,14 @@ void TestCluster::StartCoordinator() {
 }
 
 void TestCluster::LaunchServer(int server) {
-  std::vector<std::string> args = {
-      "--listen=127.0.0.1:0", "--metrics-listen=127.0.0.1:0",
-      "--coordinator=" + coordinator().address(),
-      "--data-dir=" + data_dir(server)};
-  // Gives every buffer its largest default size, whatever the machine.
-  args.push_back("--memory-limit=32GiB");
+  std::vector<std::string> args = {"--listen=127.0.0.1:0",
+                                   "--metrics-listen=127.0.0.1:0",
+                                   "--coordinator=" + coordinator().address(),
+                                   "--data-dir=" + data_dir(server)};
+  // Gives every buffer its largest default size, whatever the machine,
+  // unless a container's limit forbids it.
+  const uint64_t limit = std::min(uint64_t{64} << 30, ContainerMemory());
+  args.push_back("--memory-limit=" + std::to_string(limit));
   args.insert(args.end(), options_.server_args.begin(),
               options_.server_args.end());
   servers_[server].daemon.Start(std::move(args));

@@ -1,6 +1,7 @@
 """The memory limit holds after rows have grown into the unused memory."""
 
 import shutil
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -76,3 +77,37 @@ def test_overload_a_snapshot_and_a_copy_begin_at_once(tmp_path, limit_mib):
             print(f"{name}: {peak / limit:.2f} of {limit_mib} MiB at the peak")
             assert peak < limit
     shutil.rmtree(tmp_path)
+
+
+@pytest.mark.soak
+def test_a_burst_of_local_pushes_on_32_threads(tmp_path):
+    limit, workers, batch = 1 << 30, 24, 40_000
+    keys = np.arange(limit >> 10)
+    ones = np.ones((batch, DIM), np.float32)
+    together = threading.Barrier(workers)
+
+    def push_twice(address, first):
+        with connect(address) as client:
+            table = client.table("t")
+            for _ in range(2):
+                together.wait(TIMEOUT)
+                table.push(keys[first : first + batch], ones)
+
+    flags = [f"--memory-limit={limit}", "--threads=32"]
+    with (
+        StorageCluster(tmp_path, shards=64, flags=flags) as servers,
+        ThreadPoolExecutor(workers) as pool,
+    ):
+        servers.start()
+        with connect(servers.address) as client:
+            table = client.table("t", dim=DIM, rule=paramo.SGD(lr=1))
+            for part in keys.reshape(-1, BATCH):
+                table.push(part, ONES)
+            pushes = [
+                pool.submit(push_twice, servers.address, worker * batch)
+                for worker in range(workers)
+            ]
+            for push in pushes:
+                push.result()
+            assert (table.pull(keys[: workers * batch : 997]) == -3).all()
+        assert servers.proc("server-1", "status", "VmHWM") * 1024 < limit

@@ -90,6 +90,12 @@ volumes:
 image: {{ $values.image | default $image | quote }}
 imagePullPolicy: {{ $.Values.image.pullPolicy }}
 resources: {{- toYaml $resources | nindent 2 }}
+{{- if or $serves (eq $component "server") }}
+{{- /* These programs read their memory limit only at the start. */}}
+resizePolicy:
+  - {resourceName: cpu, restartPolicy: NotRequired}
+  - {resourceName: memory, restartPolicy: RestartContainer}
+{{- end }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   allowPrivilegeEscalation: false

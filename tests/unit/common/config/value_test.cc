@@ -3,7 +3,9 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include "common/base/resources.h"
 #include "common/config/json.h"
+#include "common/config/memory_limit.h"
 #include "common/text/unicode.h"
 
 namespace paramo {
@@ -136,6 +138,16 @@ TEST(Value, JsonKeepsTheOrderOfMembersAndTheFormOfNumbers) {
        {"empty", JsonValue::Object()}});
   EXPECT_EQ(json.DumpCompact(), R"({"z":3,"a":[0.1,null,1e+300],)"
                                 R"("id":18446744073709551615,"empty":{}})");
+}
+
+TEST(MemoryLimit, IsRefusedAboveThatOfTheContainer) {
+  constexpr uint64_t kContainer = uint64_t{512} << 20;
+  EXPECT_TRUE(CheckMemoryLimit(4 * kContainer, kUnlimited).ok());
+  EXPECT_TRUE(CheckMemoryLimit(kContainer, kContainer).ok());
+  EXPECT_TRUE(CheckMemoryLimit(2'000'000'000, 1'999'998'976).ok());
+  EXPECT_THAT(
+      std::string(CheckMemoryLimit(4 * kContainer, kContainer).message()),
+      HasSubstr("2GiB is above the container's memory limit of 512MiB"));
 }
 
 TEST(Value, JsonEscapesControlsAndReplacesBrokenText) {

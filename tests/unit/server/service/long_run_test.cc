@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <array>
 #include <bitset>
 #include <cmath>
 #include <cstdio>
@@ -28,8 +29,9 @@ constexpr uint64_t kOtherBytes = uint64_t{130} << 16;
 constexpr double kIndexPerByte = 0.0087;
 
 MemoryPlan SixteenthOf(MemoryPlan plan) {
-  for (uint64_t* bytes : {&plan.limit, &plan.rows, &plan.overdraft,
-                          &plan.indexes, &plan.others, &plan.level}) {
+  for (uint64_t* bytes :
+       {&plan.limit, &plan.rows, &plan.overdraft, &plan.indexes, &plan.others,
+        &plan.sudden, &plan.level}) {
     *bytes /= 16;
   }
   return plan;
@@ -62,6 +64,7 @@ class SimulatedPart {
   // Pulls and pushes the keys, and returns the misses.
   size_t Step(const std::vector<Key>& keys) {
     budget_.Update(kUnlimited, &memory_);
+    budget_.NoteUse(2 * keys.size());
     size_t misses = 0;
     for (const Key key : keys) {
       misses += Load(key) ? 1 : 0;
@@ -239,7 +242,8 @@ class SimulatedServer {
   }
 
   const uint64_t merge_bytes_;
-  const MemoryPlan plan_ = SixteenthOf(MemoryPlan::Of(uint64_t{512} << 20));
+  const MemoryPlan plan_ =
+      SixteenthOf(MemoryPlan::Of(uint64_t{512} << 20, /*threads=*/2));
   RowMemory memory_{plan_.rows, plan_.overdraft};
   RowMemory::Account indexes_{memory_};
   CapacityPolicy capacity_{plan_};
@@ -248,6 +252,111 @@ class SimulatedServer {
   int64_t merge_credit_ = 0;
   BitGen random_{/*seed=*/1};
 };
+
+// Three tables with uniform keys, on a server that holds one and a half.
+class SimulatedTables {
+ public:
+  static constexpr size_t kTables = 3;
+  static constexpr size_t kShards = 2;
+  static constexpr uint64_t kTableBytes =
+      kShards * kPartRows * (kSimulatedRowBytes + RowPool::kOverheadBytes);
+  static constexpr uint64_t kCapacity = kTableBytes * 3 / 2;
+  using Rates = std::array<size_t, kTables>;  // keys of a shard in a second
+
+  SimulatedTables() {
+    for (ShardId part = 0; part < kTables * kShards; ++part) {
+      parts_.emplace_back(TableShardId(part, 1), memory_);
+    }
+  }
+
+  // Returns the misses of each table in the last second.
+  Rates Run(int seconds, Rates rates) {
+    Rates misses = {};
+    for (int second = 0; second < seconds; ++second) {
+      misses = {};
+      for (size_t part = 0; part < parts_.size(); ++part) {
+        std::vector<Key> keys(rates[part / kShards]);
+        for (Key& key : keys) key = random_.Below(kPartRows);
+        misses[part / kShards] += parts_[part].Step(keys);
+        parts_[part].Flush();
+      }
+      memory_.WeighUse();
+    }
+    return misses;
+  }
+
+  // The share of a table's rows that is in memory.
+  double Resident(size_t table) const {
+    double rows = 0;
+    for (size_t shard = 0; shard < kShards; ++shard) {
+      rows += parts_[table * kShards + shard].pool().size();
+    }
+    return rows / (kShards * kPartRows);
+  }
+
+  const RowMemory& memory() const { return memory_; }
+
+ private:
+  RowMemory memory_{kCapacity};
+  std::deque<SimulatedPart> parts_;
+  BitGen random_{/*seed=*/1};
+};
+
+TEST(MemoryFollowsUse, IdleTablesKeepOnlyWhatTheBusyOneLeaves) {
+  SimulatedTables server;
+  server.Run(30, {500, 500, 500});
+  EXPECT_NEAR(server.Resident(0), 0.5, 0.06);
+  EXPECT_LE(server.Run(90, {500, 0, 0})[0], 10U);
+  EXPECT_NEAR(server.Resident(1), 0.25, 0.06);
+  EXPECT_NEAR(server.Resident(2), 0.25, 0.06);
+  EXPECT_LE(server.memory().used(), 1.03 * SimulatedTables::kCapacity);
+  EXPECT_NEAR(server.memory().SumActiveDemand(), SimulatedTables::kTableBytes,
+              0.03 * SimulatedTables::kTableBytes);
+}
+
+TEST(MemoryFollowsUse, AWakingTableGetsItsShareAsFastAsItLoadsRows) {
+  SimulatedTables server;
+  server.Run(120, {500, 0, 0});
+  server.Run(20, {500, 500, 0});
+  EXPECT_NEAR(server.Resident(0), 0.74, 0.06);
+  EXPECT_NEAR(server.Resident(1), 0.74, 0.06);
+  EXPECT_LE(server.Run(80, {0, 500, 0})[1], 10U);
+}
+
+TEST(MemoryFollowsUse, CompetingTablesKeepSteadyShares) {
+  SimulatedTables server;
+  server.Run(120, {600, 300, 30});
+  const uint64_t share = server.memory().share();
+  for (int period = 0; period < 10; ++period) {
+    // The jobs take turns, and their rates vary.
+    server.Run(1, {1200, 0, 25});
+    server.Run(1, {0, 600, 35});
+    EXPECT_EQ(server.memory().share(), share);
+  }
+  EXPECT_NEAR(server.Resident(0), server.Resident(1), 0.06);
+  EXPECT_NEAR(server.Resident(2) / server.Resident(0), 0.22, 0.08);
+}
+
+TEST(MemoryFollowsUse, APauseOrATrickleTakesNoRows) {
+  SimulatedTables server;
+  server.Run(120, {500, 0, 0});
+  server.Run(3600, {0, 0, 0});
+  server.Run(600, {0, 1, 0});
+  EXPECT_GT(server.Resident(0), 0.99);
+}
+
+TEST(MemoryFollowsUse, DenseAndSmallTablesKeepTheFullWeight) {
+  PoolWeight dense;
+  PoolWeight small;
+  for (int second = 0; second < 200; ++second) {
+    dense.Count(/*keys=*/10, /*fading=*/0.9);
+    dense.Weigh({.records = 10, .demand = 10 << 20}, /*busiest_keys=*/1e9);
+    small.Count(/*keys=*/0, /*fading=*/0.9);
+    small.Weigh({.records = 100, .demand = 32 << 10}, /*busiest_keys=*/1e9);
+  }
+  EXPECT_EQ(dense.value(), PoolWeight::kFull);
+  EXPECT_EQ(small.value(), PoolWeight::kFull);
+}
 
 void PrintFigures(const Figures& figures, int steps) {
   std::printf(

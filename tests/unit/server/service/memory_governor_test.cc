@@ -3,11 +3,14 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <atomic>
 #include <cstdint>
+#include <sstream>
 
 #include "common/base/random.h"
-#include "server/service/storage/memory_plan.h"
+#include "server/service/storage/derived_sizes.h"
 #include "server/service/storage/miss_watch.h"
+#include "server/service/storage/process_memory.h"
 
 namespace paramo {
 namespace {
@@ -30,14 +33,14 @@ class MemoryGovernorTest : public testing::Test {
   }
 
   FakeClock clock_;
-  const MemoryPlan plan_ = MemoryPlan::Of(kLimit);
+  const MemoryPlan plan_ = MemoryPlan::Of(kLimit, /*threads=*/2);
   RowMemory rows_{plan_.rows, plan_.overdraft};
   RowMemory::Account table_{rows_};
   Budget replies_{kLimit};
   uint64_t other_ = 0;
   uint64_t free_ = 0;
   uint64_t sessions_ = 0;
-  MemoryGovernor governor_{{.limit_bytes = kLimit,
+  MemoryGovernor governor_{{.plan = plan_,
                             .clock = clock_,
                             .rows = rows_,
                             .replies = replies_,
@@ -125,10 +128,52 @@ TEST_F(MemoryGovernorTest, AdmitsSlowlyWhileWaitingPullsFillTheMemory) {
 }
 
 TEST(MemoryPlanTest, RowsBeyondThePlanLowerTheAdmissionOfASmallServer) {
-  const MemoryPlan plan = MemoryPlan::Of(uint64_t{512} << 20);
+  const MemoryPlan plan = MemoryPlan::Of(uint64_t{512} << 20, /*threads=*/2);
   EXPECT_EQ(plan.MarksFor(plan.rows).slow, plan.Percent(90));
-  EXPECT_EQ(plan.MarksFor(2 * plan.rows).slow, uint64_t{432} << 20);
-  EXPECT_EQ(plan.level, uint64_t{416} << 20);
+  EXPECT_EQ(plan.MarksFor(2 * plan.rows).slow, uint64_t{414} << 20);
+  EXPECT_EQ(plan.level, uint64_t{398} << 20);
+}
+
+TEST(MemoryPlanTest, FullLanesAndABurstFitAboveTheLevel) {
+  for (uint64_t limit = uint64_t{1} << 30; limit <= uint64_t{1} << 40;
+       limit += limit / 3) {
+    const BufferPlan buffers = BufferPlan::Of(limit);
+    const MemoryPlan plan = MemoryPlan::Of(limit, /*threads=*/32);
+    const uint64_t lanes = buffers.lane * buffers.lane_count;
+    EXPECT_LE(plan.level + lanes + (uint64_t{160} << 20), limit);
+    EXPECT_LE(plan.MarksFor(0).critical + lanes, limit);
+    EXPECT_GE(plan.level, plan.rows + plan.others);
+    EXPECT_GE(buffers.lane_count, 8U);
+  }
+}
+
+TEST(ProcessMemoryTest, UsesTheTotalWhereTheKernelReportsNoParts) {
+  const auto read = [](const char* text) {
+    std::istringstream status(text);
+    return ReadProcessMemory(status);
+  };
+  EXPECT_EQ(read("Name:\tserver\nVmRSS:\t9000 kB\nRssAnon:\t3 kB\n"
+                 "RssFile:\t2 kB\nRssShmem:\t1 kB\n"),
+            6U << 10);
+  EXPECT_EQ(read("VmSize:\t99999 kB\nVmRSS:\t9000 kB\nThreads:\t4\n"),
+            9000U << 10);
+  EXPECT_EQ(read(""), 0U);
+}
+
+TEST_F(MemoryGovernorTest, WeighsTheUseOfTheTables) {
+  std::atomic<uint64_t> busy_keys = 0;
+  const std::atomic<uint64_t> idle_keys = 0;
+  RowMemory::Account busy(rows_, &busy_keys);
+  RowMemory::Account idle(rows_, &idle_keys);
+  busy.Set({.demand = kLimit, .records = kLimit >> 10});
+  idle.Set({.demand = kLimit, .records = kLimit >> 10});
+  EXPECT_EQ(rows_.SumActiveDemand(), 2 * kLimit);
+  for (int step = 0; step < 60 * CapacityPolicy::kStepsPerSecond; ++step) {
+    busy_keys += 100'000;
+    governor_.Rebalance();
+  }
+  EXPECT_GT(busy.share(), 30 * idle.share());
+  EXPECT_EQ(rows_.SumActiveDemand(), kLimit);
 }
 
 TEST(MissWatchTest, AnUploadOfNewKeysHasNoMisses) {

@@ -1,5 +1,4 @@
-// Derives upper bounds for a server's buffers from its memory limit.
-// They add up to more than the limit, which memory_governor.h enforces.
+// Applies the BufferPlan of memory_policy.h to a server's options.
 #pragma once
 
 #include <cstdint>
@@ -19,14 +18,6 @@ uint64_t StoreBatchBytes(const ServerOptions& options);
 
 // Returns how many such batches flushes write in parallel.
 int StoreThreads(const ServerOptions& options);
-
-// The shared memory for local clients; further clients use gRPC. A client fills
-// its lane before the server can refuse a request, so lanes need a fixed bound.
-struct LanePlan {
-  uint64_t count_max;
-  uint64_t bytes;  // of each
-};
-LanePlan PlanLanes(uint64_t memory_limit);
 
 // Bounds the free memory that malloc keeps. Affects the whole process; call it
 // before threads start.
