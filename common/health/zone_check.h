@@ -1,4 +1,4 @@
-// The check for a zone whose loss would stop training.
+// The checks for zones and hosts whose loss would stop training.
 #pragma once
 
 #include <map>
@@ -16,5 +16,8 @@ std::map<std::string, std::string> FindCriticalZones(
     const v1::ClusterState& state);
 
 Result Zones(const Observation& seen);
+
+// Reports the shards whose replicas share a host although another host is up.
+Result CheckHosts(const Observation& seen);
 
 }  // namespace paramo::health

@@ -76,8 +76,8 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
       {1, static_cast<int64_t>(kServersMax)},
       "wait for this many servers before placing shards; more can join later");
   config.Int("replicas", options.replicas, {0, 7},
-             "replicas of each shard; 0 keeps the number, which is "
-             "at least 2 if --servers is above 1");
+             "replicas of each shard; 0 keeps the number, but raises "
+             "1 to 2 once several servers have room");
   config
       .Duration("balance-after", options.balance_after,
                 {absl::ZeroDuration(), absl::Hours(24)},

@@ -290,7 +290,7 @@ class Core {
     // Set: it waits for this to be true first, and then for the servers to
     // have the state of that step.
     std::function<bool()> decided;
-    std::function<void(absl::Duration now)> undo;  // when they did not
+    std::function<void(absl::Duration now)> undo;     // when they did not
     std::function<void(absl::Duration now)> on_tick;  // while it waits
   };
   struct AppliedWait {
@@ -336,6 +336,7 @@ class Core {
       return catalogue_->Contains(name + ".model");
     };
   }
+  void RecordReplicas();
   void RecordLosses(const std::vector<ShardLoss>& losses, absl::Duration now);
   bool Decided(AppliedWait& wait);
   bool AppliedEverywhere(uint64_t version) const;

@@ -45,6 +45,10 @@ absl::Status ValidateRegistration(const v1::RegisterServerRequest& request) {
       ValidateText("--name", request.name(), kLabelBytesMax));
   PARAMO_RETURN_IF_ERROR(
       ValidateText("--zone", request.zone(), kLabelBytesMax));
+  PARAMO_RETURN_IF_ERROR(
+      ValidateText("--host-id", request.host_id(), kLabelBytesMax));
+  PARAMO_RETURN_IF_ERROR(
+      ValidateText("--host-id", request.host_id(), kLabelBytesMax));
   return absl::OkStatus();
 }
 

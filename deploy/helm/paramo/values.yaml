@@ -32,7 +32,7 @@ server:
     requests: {cpu: 500m}
     limits: {memory: 2Gi}
   antiAffinity: preferred  # `required` never puts two servers on one node.
-  zoneFrom: zone  # Copies of a shard avoid sharing a `zone` or a `node`.
+  zoneFrom: zone  # Or `node`. Copies of a shard avoid sharing a node anyway.
   startupSeconds: 3600  # Time allowed for reading the data directory.
   terminationGracePeriodSeconds: 600  # Covers the handover and the last flush.
   flags:

@@ -83,22 +83,22 @@ class CopysetBalancer {
            shares_.Of(server);
   }
 
-  // The replica in the most crowded zone, then the one on the fullest server,
+  // The replica in the most crowded domain, then the one on the fullest server,
   // then the last one.
   uint32_t ChooseWorst(const ShardServers& servers) const {
     return *std::ranges::max_element(
         servers.rbegin(), servers.rend(), {}, [&](uint32_t server) {
-          return std::pair(zones_.CountSharing(server, servers),
+          return std::pair(zones_.ComputeSharing(server, servers),
                            LoadOf(server));
         });
   }
 
-  // The emptiest server in the least used zone. Of equals, the one that backs
+  // The emptiest server in the least used domain. Of equals, the one that backs
   // up the fewest shards of the primary, which spreads a failed server's load.
   uint32_t ChooseAddition(const ShardServers& present) const {
     return *std::ranges::min_element(servers_, {}, [&](uint32_t server) {
       return std::tuple(
-          Includes(present, server), zones_.CountSharing(server, present),
+          Includes(present, server), zones_.ComputeSharing(server, present),
           LoadOf(server, 1),
           counts_.HeldFor(server, present.empty() ? server : present[0]));
     });
@@ -121,11 +121,12 @@ class CopysetBalancer {
   void SeparateZones(size_t shard) {
     while (true) {
       const uint32_t worst = ChooseWorst(shards_[shard]);
-      const int sharing = zones_.CountSharing(worst, shards_[shard]);
-      if (sharing == 0) return;
+      const Zones::Sharing sharing =
+          zones_.ComputeSharing(worst, shards_[shard]);
+      if (!sharing.shares_zone) return;
       ShardServers servers = Without(shards_[shard], worst);
       servers.push_back(ChooseAddition(servers));
-      if (zones_.CountSharing(servers.back(), servers) >= sharing) return;
+      if (zones_.ComputeSharing(servers.back(), servers) >= sharing) return;
       Set(shard, std::move(servers));
     }
   }
@@ -193,8 +194,8 @@ class CopysetBalancer {
 
   bool CanMove(const ShardServers& servers, uint32_t from, uint32_t to) const {
     return Includes(servers, from) && !Includes(servers, to) &&
-           zones_.CountSharing(to, Without(servers, from)) <=
-               zones_.CountSharing(from, servers);
+           zones_.ComputeSharing(to, Without(servers, from)) <=
+               zones_.ComputeSharing(from, servers);
   }
 
   int SumHeldFor(const ShardServers& servers) const {

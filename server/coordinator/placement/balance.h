@@ -14,12 +14,13 @@ namespace paramo {
 using ShardServers = std::vector<uint32_t>;
 
 // Returns `replicas` of `servers` for each shard, or all if there are fewer.
-// The replicas of a shard use as many zones as possible. As far as that allows,
-// the servers' numbers of replicas differ by at most one, and so do their
-// numbers of primaries. With two replicas, a server backs up at most about half
-// of the shards that another one leads. Replicas and primaries stay where they
-// are in `current` unless these rules require a move, so a result is its own
-// result. A server with a reduced share gets fewer replicas in proportion.
+// The replicas of a shard use as many zones and hosts as possible. As far as
+// that allows, the servers' numbers of replicas differ by at most one, and so
+// do their numbers of primaries. With two replicas, a server backs up at most
+// about half of the shards that another one leads. Replicas and primaries stay
+// where they are in `current` unless these rules require a move, so a result is
+// its own result. A server with a reduced share gets fewer replicas in
+// proportion.
 //
 // Shapes: `servers` is ascending; `current` names no other servers.
 // Cost:   about linear in the shards, for a given number of servers.

@@ -1,6 +1,7 @@
 #include "server/coordinator/placement/copysets.h"
 
 #include <algorithm>
+#include <limits>
 #include <optional>
 #include <tuple>
 #include <utility>
@@ -15,19 +16,41 @@ constexpr int kCapacityUnit = 420;
 // What is wrong with a copyset, the worst first. Costs add up over copysets.
 struct CopysetCost {
   int missing_zones = 0;
+  int missing_hosts = 0;
   int wrong_size = 0;  // servers below the minimum or above the maximum
-  int unused = 0;      // capacity that uneven zones leave unused
+  int unused = 0;      // capacity that uneven domains leave unused
   int size_squared = 0;
 
   friend auto operator<=>(const CopysetCost&, const CopysetCost&) = default;
 
   void Add(const CopysetCost& other, int sign) {
     missing_zones += sign * other.missing_zones;
+    missing_hosts += sign * other.missing_hosts;
     wrong_size += sign * other.wrong_size;
     unused += sign * other.unused;
     size_squared += sign * other.size_squared;
   }
 };
+
+// The domains of one level, of which every shard uses `wanted`.
+struct DomainNeed {
+  Zones::Level level;
+  std::vector<int> sizes;
+  int wanted = 0;
+};
+
+// Hosts need attention only if different zones do not give enough of them.
+std::vector<DomainNeed> ListDomainNeeds(const std::vector<uint32_t>& servers,
+                                        const Zones& zones, int replicas) {
+  std::vector<DomainNeed> needs;
+  for (const Zones::Level level : {Zones::Level::kZone, Zones::Level::kHost}) {
+    std::vector<int> sizes = zones.ComputeSizes(servers, level);
+    const int wanted = std::min(replicas, static_cast<int>(sizes.size()));
+    if (!needs.empty() && needs.back().wanted == wanted) break;
+    needs.push_back({level, std::move(sizes), wanted});
+  }
+  return needs;
+}
 
 // One run of FormCopysets. The search ends because each step lowers the cost.
 class CopysetSearch {
@@ -38,8 +61,7 @@ class CopysetSearch {
         zones_(zones),
         counts_(counts),
         replicas_(replicas),
-        zone_sizes_(zones.ComputeSizes(servers)),
-        zones_wanted_(std::min<int>(replicas, std::ssize(zone_sizes_))) {}
+        needs_(ListDomainNeeds(servers, zones, replicas)) {}
 
   std::vector<Copyset> Run(const std::map<uint32_t, uint32_t>& previous,
                            const Shares& shares) {
@@ -97,23 +119,27 @@ class CopysetSearch {
         std::max(servers / (2 * replicas_), (servers - 1) / size_max() + 1);
     const int most = (servers + replicas_ - 1) / (2 * replicas_);
     int count = std::max(fewest, std::min(before, most));
-    while (count > 1 && !HasZonesFor(count)) --count;
+    while (count > 1 && !HasDomainsFor(count)) --count;
     return count;
   }
 
-  bool HasZonesFor(int count) const {
-    int usable = 0;
-    for (const int size : zone_sizes_) usable += std::min(size, count);
-    return usable >= count * zones_wanted_;
+  bool HasDomainsFor(int count) const {
+    return std::ranges::all_of(needs_, [count](const DomainNeed& need) {
+      int usable = 0;
+      for (const int size : need.sizes) usable += std::min(size, count);
+      return usable >= count * need.wanted;
+    });
   }
 
-  // Deals the servers of each zone to the copysets in turn.
+  // Deals the servers of each domain to the copysets in turn.
   void AssignRest() {
-    std::ranges::stable_sort(unassigned_, {},
-                             [this](uint32_t id) { return zones_.Of(id); });
+    std::ranges::stable_sort(unassigned_, {}, [this](uint32_t id) {
+      return std::pair(zones_.Of(id, Zones::Level::kZone),
+                       zones_.Of(id, Zones::Level::kHost));
+    });
     for (const uint32_t server : unassigned_) {
       const auto rank = [&](const auto& copyset) {
-        return std::pair(zones_.CountSharing(server, copyset.second),
+        return std::pair(zones_.ComputeSharing(server, copyset.second),
                          copyset.second.size());
       };
       std::ranges::min_element(copysets_, {}, rank)->second.push_back(server);
@@ -122,7 +148,7 @@ class CopysetSearch {
 
   // Takes servers from other copysets if that lowers the total cost. It may
   // take several, because the capacity may grow only with an additional server
-  // in each of several zones.
+  // in each of several domains.
   bool TryImprove(Members& members) {
     if (!CanImprove(members)) return false;
     std::vector<Reassignment> made;
@@ -145,7 +171,9 @@ class CopysetSearch {
 
   bool CanImprove(const Members& members) const {
     const CopysetCost cost = ComputeCost(members);
-    return cost.missing_zones + cost.wrong_size + cost.unused > 0 ||
+    return cost.missing_zones + cost.missing_hosts + cost.wrong_size +
+                   cost.unused >
+               0 ||
            std::ranges::any_of(copysets_, [&](const auto& other) {
              return other.second.size() > members.size() + 1;
            });
@@ -153,7 +181,7 @@ class CopysetSearch {
 
   std::optional<Reassignment> ChooseServerFor(const Members& members) {
     std::optional<Reassignment> best;
-    std::tuple<int, int, int, int, int, int> best_rank;
+    std::tuple<int, int, int, int, Zones::Sharing, int, int> best_rank;
     const CopysetCost own = ComputeCost(members);
     for (auto& [number, donor] : copysets_) {
       if (&donor == &members) continue;
@@ -167,10 +195,13 @@ class CopysetSearch {
         CopysetCost change = ComputeCost(smaller);
         change.Add(ComputeCost(larger), 1);
         change.Add(before, -1);
-        const std::tuple rank = {
-            change.missing_zones, change.wrong_size,
-            change.unused,        zones_.CountSharing(server, members),
-            change.size_squared,  counts_.Held(server)};
+        const std::tuple rank = {change.missing_zones,
+                                 change.missing_hosts,
+                                 change.wrong_size,
+                                 change.unused,
+                                 zones_.ComputeSharing(server, members),
+                                 change.size_squared,
+                                 counts_.Held(server)};
         if (best && rank >= best_rank) continue;
         best = Reassignment{&donor, server, change};
         best_rank = rank;
@@ -181,37 +212,47 @@ class CopysetSearch {
 
   CopysetCost ComputeCost(const Members& members) const {
     const int size = static_cast<int>(members.size());
-    const std::vector<int> sizes = zones_.ComputeSizes(members);
-    return {
-        .missing_zones = std::max<int>(0, zones_wanted_ - std::ssize(sizes)),
+    CopysetCost cost = {
         .wrong_size = std::max({0, replicas_ + 1 - size, size - size_max()}),
-        .unused = size * kCapacityUnit / replicas_ - CapacityOf(size, sizes),
         .size_squared = size * size};
+    for (const DomainNeed& need : needs_) {
+      const std::vector<int> sizes = zones_.ComputeSizes(members, need.level);
+      int& missing = need.level == Zones::Level::kZone ? cost.missing_zones
+                                                       : cost.missing_hosts;
+      missing = std::max(0, need.wanted - static_cast<int>(sizes.size()));
+      const int capacity = CapacityOf(size, sizes, need.wanted);
+      cost.unused =
+          std::max(cost.unused, size * kCapacityUnit / replicas_ - capacity);
+    }
+    return cost;
   }
 
   // Counts percent of a full share in place of servers.
   int ComputeCapacity(const Members& members, const Shares& shares) const {
-    std::map<std::pair<size_t, uint32_t>, int> by_zone;
-    int total = 0;
-    for (const uint32_t id : members) {
-      by_zone[{zones_.Of(id), zones_.Of(id) == 0 ? id : 0}] += shares.Of(id);
-      total += shares.Of(id);
+    int capacity = std::numeric_limits<int>::max();
+    for (const DomainNeed& need : needs_) {
+      std::map<uint64_t, int> by_domain;
+      int total = 0;
+      for (const uint32_t id : members) {
+        by_domain[zones_.Of(id, need.level)] += shares.Of(id);
+        total += shares.Of(id);
+      }
+      std::vector<int> sizes;
+      sizes.reserve(by_domain.size());
+      for (const auto& [domain, size] : by_domain) sizes.push_back(size);
+      std::sort(sizes.rbegin(), sizes.rend());
+      capacity = std::min(capacity, CapacityOf(total, sizes, need.wanted));
     }
-    std::vector<int> sizes;
-    sizes.reserve(by_zone.size());
-    for (const auto& [zone, size] : by_zone) sizes.push_back(size);
-    std::sort(sizes.rbegin(), sizes.rend());
-    return CapacityOf(total, sizes);
+    return capacity;
   }
 
-  // Each shard needs zones_wanted_ - k replicas outside the k largest zones.
-  int CapacityOf(int servers, const std::vector<int>& zone_sizes) const {
-    if (std::ssize(zone_sizes) < zones_wanted_) return 0;
+  // Each shard needs `wanted` - k replicas outside the k largest domains.
+  int CapacityOf(int servers, const std::vector<int>& sizes, int wanted) const {
+    if (std::ssize(sizes) < wanted) return 0;
     int capacity = servers * kCapacityUnit / replicas_;
-    for (int k = 1; k < zones_wanted_; ++k) {
-      servers -= zone_sizes[k - 1];
-      capacity =
-          std::min(capacity, servers * kCapacityUnit / (zones_wanted_ - k));
+    for (int k = 1; k < wanted; ++k) {
+      servers -= sizes[k - 1];
+      capacity = std::min(capacity, servers * kCapacityUnit / (wanted - k));
     }
     return capacity;
   }
@@ -222,8 +263,7 @@ class CopysetSearch {
   const Zones& zones_;
   const ReplicaCounts& counts_;
   const int replicas_;
-  const std::vector<int> zone_sizes_;
-  const int zones_wanted_;  // by every shard
+  const std::vector<DomainNeed> needs_;
 
   std::map<uint32_t, Members> copysets_;  // by number
   Members unassigned_;

@@ -22,11 +22,11 @@ struct Copyset {
 };
 
 // Returns copysets of about 2 x `replicas` servers, and of at most 3 x
-// `replicas` unless a zone has too few servers to give each copyset one. With
-// one replica, all servers form one copyset.
+// `replicas` unless a zone or host has too few servers to give each copyset
+// one. With one replica, all servers form one copyset.
 //
-// A server keeps its `previous` number unless the sizes or the zones require a
-// change. The servers that hold the fewest replicas change first.
+// A server keeps its `previous` number unless the sizes or the domains require
+// a change. The servers that hold the fewest replicas change first.
 //
 // Shapes: `servers` is ascending and not empty.
 std::vector<Copyset> FormCopysets(const std::vector<uint32_t>& servers,

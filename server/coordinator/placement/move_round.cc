@@ -99,27 +99,36 @@ std::optional<ServerLife> MoveRound::ChooseSuccessor(ShardId shard,
   return best;
 }
 
-// The zones that the shard would use. Either server may be 0 for none.
-size_t MoveRound::CountZones(ShardId shard, uint32_t added,
-                             uint32_t removed) const {
+// The domains that the shard would use. Either server may be 0 for none.
+Zones::Spread MoveRound::ComputeSpread(ShardId shard, uint32_t added,
+                                       uint32_t removed) const {
   std::vector<uint32_t> servers =
       cluster_.UsefulServers(shard, ledger_.set(shard));
   if (added != 0) servers.push_back(added);
   std::erase(servers, removed);
-  return std::min(facts_.planner.zones().ComputeSizes(servers).size(),
-                  cluster_.replicas);
+  return facts_.planner.zones().ComputeSpread(servers, cluster_.replicas);
 }
 
-// The shard never loses a zone. Apart from that, an unplanned replica leaves.
+// A move never costs a shard a zone that the operator has named. It may cost a
+// host, because the only server of a host would otherwise fill its disk.
+bool MoveRound::MayLeave(uint32_t server, Zones::Spread before,
+                         Zones::Spread after) const {
+  return after.zones >= before.zones ||
+         !facts_.planner.zones().HasNamedZone(server);
+}
+
+// The replica that the move has named, if it may leave. Otherwise the shard
+// keeps as many domains as it can, and then its planned replicas.
 ServerLife MoveRound::ChooseLeaving(ShardId shard, uint32_t added) const {
   const ReplicaSet& set = ledger_.set(shard);
   const Planner& planner = facts_.planner;
   // The replica that has joined last is the new one.
-  const size_t zones_before = CountZones(shard, 0, set.in_sync.back().server);
+  const Zones::Spread before =
+      ComputeSpread(shard, 0, set.in_sync.back().server);
   return std::ranges::max(set.in_sync, {}, [&](const ServerLife& life) {
     const uint32_t id = life.server;
-    const size_t zones = CountZones(shard, added, id);
-    return std::tuple(id == set.leaving && zones >= zones_before, zones,
+    const Zones::Spread after = ComputeSpread(shard, added, id);
+    return std::tuple(id == set.leaving && MayLeave(id, before, after), after,
                       !planner.IsPlanned(shard, id),
                       id != set.primary || added == planner.ServersOf(shard)[0],
                       cluster_.progress.IsOnProbation(id),
@@ -151,25 +160,33 @@ bool MoveRound::Relieve() {
   return is_possible;
 }
 
-// Prefers a move that the plan has anyway, and then the emptiest server.
+// Prefers a move that the plan has anyway, and then the emptiest server. Two
+// replicas come to share a host only if no other move is possible.
 bool MoveRound::TryRelieve(uint32_t server, bool& is_possible) {
   const Planner& planner = facts_.planner;
-  std::vector<std::tuple<bool, bool, bool, double, ShardId, uint32_t>> moves;
+  using Moves =
+      std::vector<std::tuple<bool, bool, bool, double, ShardId, uint32_t>>;
+  Moves moves;
+  Moves onto_used_host;
   for (const ShardId shard : idle_) {
     if (!MemberOf(ledger_.set(shard), server) || ledger_.SizeOf(shard) == 0) {
       continue;
     }
+    const Zones::Spread before = ComputeSpread(shard, 0, 0);
     for (const auto& [id, target] : cluster_.servers) {
       if (!ledger_.MayHaveRoom(id) || !CanCopy(shard, id) ||
-          !ledger_.Admit(shard, id, CopyClaim::kOrdinary).fits ||
-          CountZones(shard, id, server) < CountZones(shard, 0, 0)) {
+          !ledger_.Admit(shard, id, CopyClaim::kOrdinary).fits) {
         continue;
       }
-      moves.emplace_back(
+      const Zones::Spread after = ComputeSpread(shard, id, server);
+      if (!MayLeave(server, before, after)) continue;
+      Moves& list = after < before ? onto_used_host : moves;
+      list.emplace_back(
           !planner.IsPlanned(shard, id), planner.IsPlanned(shard, server),
           !planner.IsInCopysetOf(shard, id), ledger_.FillOf(id), shard, id);
     }
   }
+  if (moves.empty()) moves = std::move(onto_used_host);
   is_possible |= !moves.empty();
   std::ranges::sort(moves);
   return std::ranges::any_of(moves, [&](const auto& move) {

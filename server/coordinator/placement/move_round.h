@@ -43,7 +43,10 @@ class MoveRound {
   bool IsRested(uint32_t server) const;
   std::optional<ServerLife> ChooseSuccessor(ShardId shard,
                                             uint32_t leaving) const;
-  size_t CountZones(ShardId shard, uint32_t added, uint32_t removed) const;
+  Zones::Spread ComputeSpread(ShardId shard, uint32_t added,
+                              uint32_t removed) const;
+  bool MayLeave(uint32_t server, Zones::Spread before,
+                Zones::Spread after) const;
   ServerLife ChooseLeaving(ShardId shard, uint32_t added) const;
   bool CanCopy(ShardId shard, uint32_t server) const;
   bool TryRelieve(uint32_t server, bool& is_possible);

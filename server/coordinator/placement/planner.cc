@@ -5,8 +5,13 @@
 
 namespace paramo {
 
-void Planner::SetZone(uint32_t server, const std::string& zone) {
-  are_copysets_outdated_ |= zones_.Set(server, zone);
+void Planner::SetZone(uint32_t server, const std::string& zone,
+                      const std::string& host) {
+  are_copysets_outdated_ |= zones_.Set(server, zone, host);
+}
+
+void Planner::SetReplicas(uint32_t replicas) {
+  are_copysets_outdated_ |= std::exchange(replicas_, replicas) != replicas;
 }
 
 bool Planner::UpdateShares(const std::map<uint32_t, Shares::Size>& sizes,

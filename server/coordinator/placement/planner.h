@@ -19,7 +19,10 @@ class Planner {
   Planner(uint32_t shard_count, uint32_t replicas)
       : replicas_(replicas), plan_(shard_count) {}
 
-  void SetZone(uint32_t server, const std::string& zone);
+  // See Zones::Set.
+  void SetZone(uint32_t server, const std::string& zone,
+               const std::string& host);
+  void SetReplicas(uint32_t replicas);
   void Load(uint32_t server, uint32_t copyset, uint32_t share_percent) {
     stored_[server] = copyset;
     shares_.Set(server, share_percent);
@@ -32,8 +35,8 @@ class Planner {
   bool UpdateShares(const std::map<uint32_t, Shares::Size>& sizes,
                     int64_t total_bytes);
 
-  // Sets the servers that the next plan uses, ascending. Returns whether they
-  // or their zones differ from those of the last plan.
+  // Sets the servers that the next plan uses, ascending. Returns whether they,
+  // their domains or the number of replicas differ from the last plan.
   bool SetServers(std::vector<uint32_t> servers);
   // `counts` describes `current`. Without servers, nothing is planned.
   void Plan(const Placement& current, const ReplicaCounts& counts);
@@ -43,6 +46,7 @@ class Planner {
   // new number.
   std::map<uint32_t, uint32_t> TakeReassigned();
 
+  uint32_t replicas() const { return replicas_; }
   const std::vector<uint32_t>& servers() const { return servers_; }
   const Shares& shares() const { return shares_; }
   const Zones& zones() const { return zones_; }
@@ -59,7 +63,7 @@ class Planner {
     int share = 0;
   };
 
-  const uint32_t replicas_;
+  uint32_t replicas_;
   Zones zones_;
   Shares shares_;
   std::map<uint32_t, uint32_t> stored_;      // copysets by server

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "server/coordinator/placement/move_round.h"
+#include "server/coordinator/placement/second_replica.h"
 
 namespace paramo {
 namespace {
@@ -68,6 +69,10 @@ std::vector<ReplicaAction> Rebalancer::Decide(const ClusterFacts& facts,
   FollowServers(facts, now);
   // Repairs start at once. Whatever must wait is reviewed once in a round.
   const bool is_round = HasPassed(now - round_at_, kRoundPeriod);
+  if (is_round && ShouldAddSecondReplica(facts, now)) {
+    planner_.SetReplicas(2);
+    return {};
+  }
   bool is_due = is_round;
   std::vector<ShardId> unsettled;
   for (ShardId shard = 0; shard < facts.sets.size(); ++shard) {
@@ -150,10 +155,19 @@ bool Rebalancer::FollowSizes(const ClusterFacts& facts,
   if (sizes.empty()) return false;
   int64_t total = 0;
   for (ShardId shard = 0; shard < facts.sets.size(); ++shard) {
-    total += ledger.SizeOf(shard) * options_.replicas;
+    total += ledger.SizeOf(shard) * planner_.replicas();
   }
   return planner_.UpdateShares(
       sizes, total / std::ssize(planner_.servers()) * std::ssize(sizes));
+}
+
+// It waits no longer than the moves to a new server, which would be wasted.
+bool Rebalancer::ShouldAddSecondReplica(const ClusterFacts& facts,
+                                        absl::Duration now) const {
+  return options_.adds_second_replica && facts.replicas == 1 &&
+         !AwaitsReports(facts, now) &&
+         HasPassed(now - servers_changed_at_, kServersSettle) &&
+         HasRoomForSecondReplica(facts, planner_.zones(), planner_.servers());
 }
 
 // The plan starts from where the shards will be when the copies under way have

@@ -39,7 +39,9 @@ struct ServerRoom {
 
 struct RebalancerOptions {
   uint32_t shard_count = 0;
-  uint32_t replicas = 2;  // wanted per shard
+  uint32_t replicas = 2;  // wanted per shard, at first
+  // A single replica gets a second one as soon as all shards have room for it.
+  bool adds_second_replica = false;
   // Replicas and primaries are spread evenly again when every shard has had all
   // its replicas for so long; 0 = never.
   absl::Duration balance_after;
@@ -63,7 +65,8 @@ class Rebalancer {
 
   // Plans a new cluster on the servers that take shards.
   void PlanFirstPlacement(const ClusterFacts& facts);
-  // Returns the next actions. The caller applies all of them, in order.
+  // Returns the next actions. The caller applies all of them, in order, and
+  // then takes the number of replicas from the planner.
   std::vector<ReplicaAction> Decide(const ClusterFacts& facts,
                                     absl::Duration now);
 
@@ -86,6 +89,8 @@ class Rebalancer {
                    absl::Duration now) const;
   void FollowServers(const ClusterFacts& facts, absl::Duration now);
   bool FollowSizes(const ClusterFacts& facts, const RoomLedger& ledger);
+  bool ShouldAddSecondReplica(const ClusterFacts& facts,
+                              absl::Duration now) const;
   void Replan(const ClusterFacts& facts);
   void NoteCalm(const ClusterFacts& facts,
                 const std::vector<ShardId>& unsettled, absl::Duration now);

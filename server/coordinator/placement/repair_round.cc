@@ -25,7 +25,7 @@ struct RepairRank {
   bool is_held_down = false;
   bool is_doubtful = false;
   bool lacks_ordinary_room = false;  // the copy fits only because it is urgent
-  int replicas_in_zone = 0;
+  Zones::Sharing sharing;  // of zones and hosts with the shard's replicas
   int negated_working_links = 0;  // to the shard's replicas
   bool needs_checkpoint = false;  // it cannot catch up from the log
   bool would_evict = false;
@@ -95,7 +95,7 @@ void RepairRound::Prune(ShardId shard) {
 }
 
 // In the middle of a move, a shard may have enough other replicas, but two of
-// them in one zone. Its drained replica then waits for one in a further zone.
+// them in one zone or host. Its drained replica then waits for a further one.
 size_t RepairRound::CountWanted(ShardId shard) const {
   const ReplicaSet& set = ledger_.set(shard);
   const size_t replicas = cluster_.replicas;
@@ -103,15 +103,17 @@ size_t RepairRound::CountWanted(ShardId shard) const {
   std::vector<uint32_t> staying = cluster_.UsefulServers(shard, set);
   staying.resize(cluster_.CountUseful(shard, set));
   const Zones& zones = facts_.planner.zones();
+  const Zones::Spread spread = zones.ComputeSpread(staying, replicas);
   if (staying.size() == cluster_.CountLive(shard, set) ||
-      staying.size() < replicas ||
-      zones.ComputeSizes(staying).size() >= replicas) {
+      staying.size() < replicas || spread.zones == replicas) {
     return replicas;
   }
   const std::optional<uint32_t> next =
       set.learners.empty() ? ChooseServer(shard) : set.learners[0].server;
-  const bool adds_zone = next && zones.CountSharing(*next, staying) == 0;
-  return adds_zone ? staying.size() + 1 : replicas;
+  if (!next) return replicas;
+  staying.push_back(*next);
+  const bool adds_domain = zones.ComputeSpread(staying, replicas) > spread;
+  return adds_domain ? staying.size() : replicas;
 }
 
 size_t RepairRound::CountMissing(ShardId shard) const {
@@ -265,7 +267,7 @@ std::optional<uint32_t> RepairRound::ChooseServer(ShardId shard) const {
         .is_doubtful = IsDoubtful(set, id),
         .lacks_ordinary_room =
             !catches_up && !ledger_.Admit(shard, id, CopyClaim::kOrdinary).fits,
-        .replicas_in_zone = planner.zones().CountSharing(id, present),
+        .sharing = planner.zones().ComputeSharing(id, present),
         .negated_working_links = -cluster_.CountWorkingLinks(set, id),
         .needs_checkpoint = !catches_up,
         .would_evict = ledger_.WouldEvict(shard, id),

@@ -75,7 +75,7 @@ void ReplicaSets::AdoptAlone(const ServerLife& life,
       continue;
     }
     if (set.in_sync[0].incarnation != continues) {
-      if (options_.replicas > 1) continue;
+      if (facts_.replicas > 1) continue;
       const LossCause cause = evidence_.ClaimedLoss(set.in_sync[0]);
       claimed_losses_[shard] = std::max(claimed_losses_[shard], cause);
       losses_.push_back({shard, cause});
@@ -220,6 +220,7 @@ void ReplicaSets::Tick(absl::Duration now) {
     ReplaceSickPrimary(shard);
   }
   Apply(rebalancer_.Decide(facts_, now));
+  facts_.replicas = rebalancer_.planner().replicas();
   if (FaultPointsAreOn() && std::ranges::none_of(facts_.sets, IsChanging)) {
     IsFaultPointHeld("coordinator.repair.turn");
   }
@@ -264,7 +265,7 @@ bool ReplicaSets::OutOfReach(uint32_t server) const {
 
 void ReplicaSets::Change(ShardId shard, ReplicaSet set) {
   PARAMO_CHECK(!set.in_sync.empty());
-  ForgetFinishedMove(set, options_.replicas);
+  ForgetFinishedMove(set, facts_.replicas);
   ++set.epoch;
   Put(shard, std::move(set));
   changed_.insert(shard);
@@ -382,7 +383,7 @@ void ReplicaSets::Apply(const std::vector<ReplicaAction>& actions) {
     ReplicaSet& set =
         sets.try_emplace(action.shard, facts_.sets[action.shard]).first->second;
     action.ApplyTo(set);
-    ForgetFinishedMove(set, options_.replicas);
+    ForgetFinishedMove(set, facts_.replicas);
   }
   for (auto& [shard, set] : sets) Change(shard, std::move(set));
 }

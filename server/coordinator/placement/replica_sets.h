@@ -177,9 +177,11 @@ class ReplicaSets {
   // whether it did.
   bool TryForget(uint32_t server);
 
-  // Replicas of a shard avoid sharing a zone. Call it before ServerUp.
-  void SetZone(uint32_t server, const std::string& zone) {
-    rebalancer_.planner().SetZone(server, zone);
+  // Replicas of a shard avoid sharing a zone or a host; either may be empty.
+  // Call it before ServerUp.
+  void SetZone(uint32_t server, const std::string& zone,
+               const std::string& host = "") {
+    rebalancer_.planner().SetZone(server, zone, host);
   }
 
   // Until its next ServerUp the server gets nothing new and hands over what it
@@ -191,6 +193,8 @@ class ReplicaSets {
   // ---- Reading --------------------------------------------------------------
 
   const std::vector<ReplicaSet>& sets() const { return facts_.sets; }
+  // Wanted for each shard. Tick may raise it; see adds_second_replica.
+  uint32_t replicas() const { return static_cast<uint32_t>(facts_.replicas); }
   // Shards whose configuration changed since the last call.
   std::set<ShardId> TakeChanged();
   // The losses that were accepted since the last call.

@@ -83,7 +83,7 @@ void ReplicaSets::WeighDrop(const ReplicaNews& news) {
   }
   // The backup makes progress again, and pushes or a failover need it. The new
   // epoch makes the primary withdraw its request.
-  const bool is_needed = set.in_sync.size() <= MinInSync(options_.replicas) ||
+  const bool is_needed = set.in_sync.size() <= MinInSync(facts_.replicas) ||
                          (is_last && Answers(news.peer));
   if (!is_broken && !is_due && is_needed) return Change(news.shard, set);
   Drop(news.shard, news.peer);

@@ -59,8 +59,8 @@ bool IsPassing(const absl::Status& status) {
          absl::IsAlreadyExists(status);
 }
 
-// Ends an unlimited wait if another process keeps this server's id. That process
-// is then alive, and this one runs on a copy of its directory.
+// Ends an unlimited wait if another process keeps this server's id. That
+// process is then alive, and this one runs on a copy of its directory.
 constexpr absl::Duration kTakenIdWait = absl::Seconds(30);
 
 void LogRegistrationWait(const std::vector<std::string>& coordinators,
@@ -194,6 +194,8 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     request.set_metrics_address(options_.metrics_address);
     request.set_name(options_.name);
     request.set_zone(options_.zone);
+    request.set_host_id(options_.host_id);
+    request.set_host_id(options_.host_id);
     request.set_restored(options_.restored);
     request.set_capacity_bytes(options_.capacity_bytes);
     request.set_build(kBuild);
