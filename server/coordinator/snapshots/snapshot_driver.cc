@@ -45,6 +45,20 @@ absl::Status ValidateRequest(const v1::CreateSnapshotRequest& request) {
   return ValidateStoreUrl(request.url());
 }
 
+// The cluster writes with its own access, which reaches its data directories.
+absl::Status CheckCallerMayUse(const tls::Identity& caller,
+                               const StoreLocations& locations,
+                               const std::string& url) {
+  if (!locations.empty() || caller.role != tls::kTrainer) {
+    return CheckStoreLocation(locations, url);
+  }
+  return absl::PermissionDeniedError(absl::StrCat(
+      "a trainer may write snapshots and versions only to stores that the "
+      "operator has allowed; start the coordinator with a --snapshot-locations "
+      "that includes ",
+      Printable(url)));
+}
+
 v1::CreateSnapshotRequest RequestOf(const v1::SnapshotSchedule& schedule,
                                     absl::Time now) {
   v1::CreateSnapshotRequest request;
@@ -185,7 +199,7 @@ absl::Status SnapshotDriver::Submit(const tls::Identity& caller,
                                     const v1::CreateSnapshotRequest& request,
                                     v1::SnapshotProgress* progress) {
   PARAMO_RETURN_IF_ERROR(ValidateRequest(request));
-  PARAMO_RETURN_IF_ERROR(CheckStoreLocation(locations_, request.url()));
+  PARAMO_RETURN_IF_ERROR(CheckCallerMayUse(caller, locations_, request.url()));
   const std::string url = StoreKey(request.url());
   MutexLock lock(mu_);
   if (Task* task = FindRequest(request.request_id())) {

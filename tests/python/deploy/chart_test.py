@@ -186,6 +186,12 @@ def test_a_day_always_starts_has_the_store_and_fails_if_it_is_refused():
         for x in job["podFailurePolicy"]["rules"])
 
 
+def test_a_day_needs_a_store_that_trainers_may_write():
+    day = "worker.job.job=clicks,worker.job.release.store=s3://b/models"
+    assert "set snapshots.url or snapshots.claim" in render(day).stderr
+    assert rendered(f"{day},coordinator.flags.snapshot-locations=s3://b", "Job")
+
+
 def test_the_example_cache_gets_a_volume():
     [job] = rendered(
         f"{BUILT_IN},worker.cache.size=9Gi,worker.cache.className=ssd",

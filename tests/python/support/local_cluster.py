@@ -7,6 +7,9 @@ from support import settling
 
 import paramo
 
+# With TLS, trainers need this to write snapshots to temporary directories.
+TRAINER_STORES = {"PARAMO_SNAPSHOT_LOCATIONS": "/"}
+
 
 class PatientCluster(paramo.LocalCluster):
     """A busy machine does not make it suspect one of its servers.
@@ -21,6 +24,7 @@ class PatientCluster(paramo.LocalCluster):
             "PARAMO_FAILURE_TIMEOUT": "60s",
             "PARAMO_HEARTBEAT_INTERVAL": "300ms",
             "PARAMO_BALANCE_AFTER": "0s",
+            **(TRAINER_STORES if options.get("tls") else {}),
             **(faults.environment if faults else {}),
         }
 

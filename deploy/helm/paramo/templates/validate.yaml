@@ -21,6 +21,9 @@ upgrade.yaml those about changes. */}}
 {{- if and .snapshots.url .snapshots.claim }}
   {{- fail "set only one of snapshots.url and snapshots.claim" }}
 {{- end }}
+{{- if and .tls.enabled (.worker.job).release (not (or .snapshots.url .snapshots.claim (get (.coordinator.flags | default dict) "snapshot-locations"))) }}
+  {{- fail "worker.job.release needs a store that trainers may write: set snapshots.url or snapshots.claim, and release.store to that store" }}
+{{- end }}
 {{- if and .tls.enabled (eq .tls.source "cert-manager") (eq (empty .tls.issuerRef.name) (empty .tls.createIssuer)) }}
   {{- fail "tls.source cert-manager needs tls.issuerRef.name or tls.createIssuer, but not both" }}
 {{- end }}
