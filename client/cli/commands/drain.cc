@@ -61,7 +61,8 @@ std::string WhyItStays(const v1::ClusterState& state, const v1::Shard& shard) {
   }
   if (HasSuccessor(state, shard)) {
     return absl::StrCat("shard ", shard.id(),
-                        " has not been handed to its backup yet");
+                        " has not been handed to its backup yet, which waits "
+                        "for any running snapshot");
   }
   if (!shard.learners().empty()) {
     return absl::StrCat("server ", shard.learners(0).server(),

@@ -15,14 +15,33 @@ using health::Activity;
 struct Holdings {
   int in_sync = 0;
   int learning = 0;
-  int leading = 0;
+  int leading = 0;                 // shards that no other server could take
   bool is_being_replaced = false;  // one of its shards has a learner
 };
 
+std::set<uint32_t> ListSuccessors(const v1::ClusterState& state) {
+  std::set<uint32_t> servers;
+  for (const v1::Server& server : state.servers()) {
+    if (server.status() == v1::SERVER_STATUS_UP && !server.drained() &&
+        !server.out_of_reach() && server.sickness() == v1::SICKNESS_NONE) {
+      servers.insert(server.id());
+    }
+  }
+  return servers;
+}
+
+// A handover that has a successor only waits for snapshots, which report their
+// own stalls.
 std::map<uint32_t, Holdings> CountHoldings(const v1::ClusterState& state) {
+  const std::set<uint32_t> successors = ListSuccessors(state);
+  const auto can_take_over = [&](const v1::Replica& replica) {
+    return successors.contains(replica.server());
+  };
   std::map<uint32_t, Holdings> by_server;
   for (const v1::Shard& shard : state.shards()) {
-    ++by_server[shard.primary()].leading;
+    if (std::ranges::none_of(shard.in_sync(), can_take_over)) {
+      ++by_server[shard.primary()].leading;
+    }
     for (const v1::Replica& replica : shard.in_sync()) {
       Holdings& holdings = by_server[replica.server()];
       ++holdings.in_sync;

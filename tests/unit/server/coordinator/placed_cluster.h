@@ -54,6 +54,7 @@ class PlacedCluster {
   }
 
   const ReplicaSets& sets() const { return *sets_; }
+  HandoverTurns& handover_turns() { return sets_->handover_turns(); }
   const std::set<uint32_t>& servers() const { return servers_; }
   const std::map<uint32_t, uint32_t>& copysets() const { return copysets_; }
 

@@ -59,6 +59,14 @@ TEST_F(PlacementProgressTest, ADrainThatNoServerTakesOverIsStalled) {
   EXPECT_THAT(After({}), IsEmpty());
 }
 
+TEST_F(PlacementProgressTest, ADrainMayWaitForALongSnapshot) {
+  state_.mutable_servers(0)->set_drained(true);
+  for (const int id : {0, 1}) shard(id).add_in_sync()->set_server(2);
+  EXPECT_THAT(After(absl::Hours(1)), IsEmpty());
+  state_.mutable_servers(1)->set_status(v1::SERVER_STATUS_DOWN);
+  EXPECT_THAT(After(PlacementProgress::kPatience), ElementsAre("drain"));
+}
+
 TEST_F(PlacementProgressTest, ADrainedServerMayKeepBackups) {
   state_.mutable_servers(1)->set_drained(true);
   shard(0).add_in_sync()->set_server(2);
