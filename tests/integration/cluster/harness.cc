@@ -81,14 +81,13 @@ void TestCluster::Node::AwaitReady() {
 void TestCluster::StartCoordinator() {
   const std::string& address = coordinator_port_.address();
   std::vector<std::string> args = FailureFlags(options_.failure_timeout);
-  args.insert(
-      args.end(),
-      {"--listen=" + address, "--metrics-listen=127.0.0.1:0",
-       "--data-dir=" + dir() + "/coordinator",
-       "--balance-after=" + absl::FormatDuration(options_.balance_after),
-       absl::StrCat("--servers=", servers()),
-       absl::StrCat("--replicas=", options_.replicas),
-       absl::StrCat("--shards=", options_.shards)});
+  args.insert(args.end(),
+              {"--listen=" + address, "--metrics-listen=127.0.0.1:0",
+               "--data-dir=" + dir() + "/coordinator",
+               "--balance-after=" + absl::FormatDuration(options_.balance_after),
+               absl::StrCat("--servers=", servers()),
+               absl::StrCat("--replicas=", options_.replicas),
+               absl::StrCat("--shards=", options_.shards)});
   args.insert(args.end(), options_.coordinator_args.begin(),
               options_.coordinator_args.end());
   coordinator_.daemon.Start(std::move(args));
@@ -96,10 +95,10 @@ void TestCluster::StartCoordinator() {
 }
 
 void TestCluster::LaunchServer(int server) {
-  std::vector<std::string> args = {"--listen=127.0.0.1:0",
-                                   "--metrics-listen=127.0.0.1:0",
-                                   "--coordinator=" + coordinator().address(),
-                                   "--data-dir=" + data_dir(server)};
+  std::vector<std::string> args = {
+      "--listen=127.0.0.1:0", "--metrics-listen=127.0.0.1:0",
+      "--coordinator=" + coordinator().address(),
+      "--data-dir=" + data_dir(server)};
   // Gives every buffer its largest default size, whatever the machine,
   // unless a container's limit forbids it.
   const uint64_t limit = std::min(uint64_t{64} << 30, ContainerMemory());
