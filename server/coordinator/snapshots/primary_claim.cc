@@ -8,7 +8,8 @@
 namespace paramo {
 namespace {
 
-constexpr absl::Duration kClaimRenewal = HandoverTurns::kClaimLease / 100;
+constexpr absl::Duration kClaimRenewal = absl::Seconds(5);
+static_assert(kClaimRenewal < HandoverTurns::kClaimLease);
 
 }  // namespace
 
