@@ -1,5 +1,6 @@
 """Snapshots finish while shards are moved and servers are restarted."""
 
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -46,8 +47,9 @@ def test_a_drain_copies_at_once_and_hands_over_afterwards(
     drained = before[0]
 
     def has_copied():
-        shards = nodes.cli("shard", "list")
-        return len(shards[0]["in_sync"]) == 3 or shards[0]["primary"] != drained
+        shard = nodes.cli("shard", "list")[0]
+        replicas = re.findall(r"\d+", shard["in_sync"])
+        return len(replicas) == 3 or shard["primary"] != drained
 
     with ThreadPoolExecutor() as pool:
         with nodes.faults.hold(CUT) as hold:
