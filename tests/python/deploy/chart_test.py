@@ -91,6 +91,16 @@ def test_the_disk_limit_and_automatic_recovery_are_off_unless_set():
     assert read(settings, *recovery) == "true"
 
 
+def test_a_resize_of_the_memory_restarts_servers_and_serving_processes():
+    settings = ("snapshots.url=s3://b/p,snapshots.credentialsSecret=s3,"
+                "serving.a.resources.limits.memory=9Gi,serving.b.alias=canary")
+    sets = rendered(settings, "StatefulSet")
+    restart = {"resourceName": "memory", "restartPolicy": "RestartContainer"}
+    for name in "-server", "-serve-a":
+        [container] = sets[name]["template"]["spec"]["containers"]
+        assert restart in container["resizePolicy"]
+
+
 def test_serving_groups_have_their_own_values_and_the_stores_credentials():
     settings = ("snapshots.url=s3://b/p,snapshots.credentialsSecret=s3,"
                 "serving.a.resources.limits.memory=9Gi,serving.b.alias=canary")
