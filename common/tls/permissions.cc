@@ -98,6 +98,8 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Coordinator/AcknowledgeLosses", kAdmin, kAudited},
     {"paramo.v1.Coordinator/RecordErasure", kAdmin, kAudited},
 
+    {"paramo.v1.Snapshots/RecordErasedKeys", kAdmin, kAudited},
+    {"paramo.v1.Snapshots/ListErasedKeys", kClients, kScoped},
     {"paramo.v1.Snapshots/CreateSnapshot", kWriters, kScoped | kAudited},
     {"paramo.v1.Snapshots/SetSchedule", kAdmin, kScoped | kAudited},
     {"paramo.v1.Snapshots/DeleteSchedule", kAdmin, kScoped | kAudited},

@@ -35,6 +35,7 @@
 #include "server/coordinator/membership.h"
 #include "server/coordinator/placement/liveness.h"
 #include "server/coordinator/recovery/duplicates.h"
+#include "server/coordinator/recovery/erased_keys.h"
 #include "server/coordinator/recovery/foreign_servers.h"
 #include "server/coordinator/recovery/recovery.h"
 #include "server/coordinator/recovery/recovery_records.h"
@@ -214,6 +215,11 @@ class Core {
   void ListSchedules(const v1::ListSchedulesRequest& request,
                      v1::ListSchedulesReply* reply, absl::Duration now,
                      Done done);
+  void RecordErasedKeys(const v1::ErasedKeys& request, absl::Time date,
+                        Done done);
+  void ListErasedKeys(const v1::ListErasedKeysRequest& request,
+                      v1::ListErasedKeysReply* reply, absl::Duration now,
+                      Done done);
   void PublishRestore(const v1::PublishRestoreRequest& request,
                       v1::PublishRestoreReply* reply, absl::Duration now,
                       Done done);
@@ -358,6 +364,7 @@ class Core {
   SessionLeases session_leases_{options_.session_lease};
   ClosedSessionLog closed_sessions_{MakeRandomId()};
   Schedules schedules_{changes_};
+  ErasedKeyRecord erased_keys_{changes_};
   SnapshotOutcomes snapshot_outcomes_{changes_};
   Groups groups_{MakeRandomId(), [this](const v1::GroupSpec& group) {
                    return jobs_.ChooseLease(group);

@@ -397,9 +397,23 @@ void Core::ListSchedules(const v1::ListSchedulesRequest&,
   Reply(std::move(done), absl::OkStatus());
 }
 
+void Core::RecordErasedKeys(const v1::ErasedKeys& request, absl::Time date,
+                            Done done) {
+  Reply(std::move(done), erased_keys_.Add(request, date));
+}
+
+void Core::ListErasedKeys(const v1::ListErasedKeysRequest& request,
+                          v1::ListErasedKeysReply* reply, absl::Duration,
+                          Done done) {
+  erased_keys_.FillList(request, *reply);
+  Reply(std::move(done), absl::OkStatus());
+}
+
 void Core::PublishRestore(const v1::PublishRestoreRequest& request,
                           v1::PublishRestoreReply* reply, absl::Duration now,
                           Done done) {
+  const absl::Status safe = erased_keys_.CheckPublication(request, *published_);
+  if (!safe.ok()) return Reply(std::move(done), safe);
   quotas_.Review(*published_, now);
   const absl::Status room = quotas_.CheckPublication(request, *published_);
   if (!room.ok()) return Reply(std::move(done), room);

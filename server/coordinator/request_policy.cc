@@ -93,6 +93,17 @@ absl::Status CheckStagingScope(const tls::Identity& caller,
   return absl::OkStatus();
 }
 
+absl::Status CheckErasuresInScope(const tls::Identity& caller,
+                                  const v1::ListErasedKeysReply& reply) {
+  for (const v1::ErasedKeys& erasure : reply.erasures()) {
+    if (erasure.tables().empty()) continue;
+    PARAMO_RETURN_IF_ERROR(
+        Annotate(caller.CheckName(erasure.tables(0)),
+                 "the load must leave out the erased keys of another table"));
+  }
+  return absl::OkStatus();
+}
+
 void KeepQuotasInScope(const tls::Identity& caller,
                        v1::ListQuotasReply& reply) {
   const auto is_foreign = [&](const v1::QuotaUse& use) {
@@ -171,6 +182,12 @@ std::vector<std::string> DescribeForAudit(const v1::DropTableRequest& request) {
     lines.push_back(OneLineText(table));
   }
   return lines;
+}
+
+std::vector<std::string> DescribeForAudit(const v1::ErasedKeys& request) {
+  v1::ErasedKeys tables = request;
+  tables.clear_hashes();
+  return {OneLineText(tables)};
 }
 
 void AuditLog::Record(const Call& call, const absl::Status& result) {

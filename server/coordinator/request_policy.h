@@ -25,6 +25,8 @@ class ClusterState;
 class CreateSnapshotRequest;
 class CreateTableRequest;
 class DropTableRequest;
+class ErasedKeys;
+class ListErasedKeysReply;
 class ListEventsReply;
 class ListQuotasReply;
 class PublishRestoreRequest;
@@ -86,6 +88,11 @@ absl::Status CheckStagingScope(const tls::Identity& caller,
                                const v1::PublishRestoreRequest& request,
                                const v1::ClusterState& state);
 
+// Leaving out another team's entries would let the caller load its erased rows,
+// and returning them would let the caller test keys. Errors: PERMISSION_DENIED
+absl::Status CheckErasuresInScope(const tls::Identity& caller,
+                                  const v1::ListErasedKeysReply& reply);
+
 // Removes the tables, jobs or schedules that are outside the caller's prefix.
 template <typename List>
 void KeepInScope(const tls::Identity& caller, List& list) {
@@ -129,6 +136,8 @@ std::vector<std::string> DescribeForAudit(Request request) {
 std::vector<std::string> DescribeForAudit(
     const v1::CreateTableRequest& request);
 std::vector<std::string> DescribeForAudit(const v1::DropTableRequest& request);
+// The log does not get the hashes.
+std::vector<std::string> DescribeForAudit(const v1::ErasedKeys& request);
 
 // Logs administrative calls. Threads: any.
 class AuditLog {

@@ -34,12 +34,15 @@ class CreateJobReply;
 class CopyId;
 class CreateSnapshotRequest;
 class CreateTableReply;
+class ErasedKeys;
 class JobReport;
 class JobSpec;
 class JoinJobReply;
 class LeaseDataReply;
 class LeaseDataRequest;
 class LeaveJobRequest;
+class ListErasedKeysReply;
+class ListErasedKeysRequest;
 class ListEventsReply;
 class ListJobsReply;
 class ListKeysReply;
@@ -248,6 +251,10 @@ class Control {
       const v1::CreateSnapshotRequest& request, absl::Duration timeout);
   Answer<v1::PublishRestoreReply> PublishRestore(
       const v1::PublishRestoreRequest& request, absl::Duration timeout);
+  absl::Status RecordErasedKeys(const v1::ErasedKeys& keys,
+                                absl::Duration timeout);
+  Answer<v1::ListErasedKeysReply> ListErasedKeys(
+      const v1::ListErasedKeysRequest& request, absl::Duration timeout);
   // Sent at most once.
   Answer<v1::CopyId> StartCopy(const v1::StartCopyRequest& request,
                                absl::Duration timeout);

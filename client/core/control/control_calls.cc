@@ -294,7 +294,22 @@ Answer<v1::SnapshotProgress> Control::CreateSnapshot(
 
 Answer<v1::PublishRestoreReply> Control::PublishRestore(
     const v1::PublishRestoreRequest& request, absl::Duration timeout) {
+  v1::PublishRestoreRequest marked = request;
+  marked.set_applies_erasures(true);
   return Ask<v1::PublishRestoreReply>(&v1::Snapshots::Stub::PublishRestore,
+                                      marked, timeout);
+}
+
+absl::Status Control::RecordErasedKeys(const v1::ErasedKeys& keys,
+                                       absl::Duration timeout) {
+  return Ask<v1::RecordErasedKeysReply>(&v1::Snapshots::Stub::RecordErasedKeys,
+                                        keys, timeout)
+      .status();
+}
+
+Answer<v1::ListErasedKeysReply> Control::ListErasedKeys(
+    const v1::ListErasedKeysRequest& request, absl::Duration timeout) {
+  return Ask<v1::ListErasedKeysReply>(&v1::Snapshots::Stub::ListErasedKeys,
                                       request, timeout);
 }
 
