@@ -249,12 +249,14 @@ Result Replicas(const Observation& seen) {
   const auto servers =
       std::ranges::count(seen.state.servers(), false, &v1::Server::drained);
   if (wanted == 1 && servers > 1 && seen.state.replicas_are_default()) {
-    return Finding{"", Verdict::kCare,
-                   absl::StrCat("the cluster has grown to ", servers,
-                                " servers but keeps one replica, so the loss "
-                                "of any server loses rows"),
-                   "restart the coordinator with --replicas 2, or with "
-                   "--replicas 1 to accept that"};
+    return Finding{
+        "", Verdict::kCare,
+        absl::StrCat("the cluster has grown to ", servers,
+                     " servers but keeps one replica, so the loss "
+                     "of any server loses rows"),
+        "the second replica follows once the servers are up and have "
+        "room for it; add disk space, or restart the coordinator with "
+        "--replicas 2 to force it or --replicas 1 to do without"};
   }
   return Good(absl::StrCat(wanted, " of each serving shard"));
 }
@@ -533,6 +535,7 @@ std::vector<Check> AllChecks() {
       {"server progress", {"ParamoServerSick"}, ServerProgress},
       {"links", {"ParamoLinkBroken"}, BrokenLinks},
       {"zones", {"ParamoZoneCritical"}, Zones},
+      {"hosts", {}, CheckHosts},
       {"dates", {"ParamoClockWrong"}, CheckDates},
       {"shard count", {}, CheckShardCount},
       {"server traffic", {}, CheckServerTraffic},

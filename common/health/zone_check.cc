@@ -95,47 +95,6 @@ std::string AdviseOnSharedHosts(const v1::PendingMoves& moves) {
                "--balance-after is 0";
 }
 
-// As in the coordinator's placement, a host counts once in each of its zones,
-// and a server whose host is unknown shares it with no other.
-using HostKey = std::tuple<std::string, std::string, uint32_t>;
-
-// Of the servers that are up and stay, by id.
-std::map<uint32_t, HostKey> MapHosts(const v1::ClusterState& state) {
-  std::map<uint32_t, HostKey> hosts;
-  for (const v1::Server& server : state.servers()) {
-    if (server.drained() || !IsUpAndReachable(server)) continue;
-    hosts[server.id()] = {server.zone(), server.host(),
-                          server.host().empty() ? server.id() : 0};
-  }
-  return hosts;
-}
-
-// Whether the shard's replicas use fewer hosts than they could.
-bool SharesHostNeedlessly(const v1::Shard& shard,
-                          const std::map<uint32_t, HostKey>& hosts,
-                          size_t hosts_wanted) {
-  std::set<HostKey> used;
-  size_t replicas = 0;
-  for (const v1::Replica& replica : shard.in_sync()) {
-    const auto found = hosts.find(replica.server());
-    if (found == hosts.end()) continue;
-    used.insert(found->second);
-    ++replicas;
-  }
-  return used.size() < std::min(replicas, hosts_wanted);
-}
-
-std::string AdviseOnSharedHosts(const v1::PendingMoves& moves) {
-  if (moves.without_room() > 0) {
-    return "add disk space or servers on the other hosts, until they have room "
-           "for one replica of every shard";
-  }
-  return moves.replicas() > 0
-             ? "wait until rebalancing has separated them"
-             : "rebalancing separates them, unless the coordinator's "
-               "--balance-after is 0";
-}
-
 }  // namespace
 
 std::map<std::string, std::string> FindCriticalZones(
@@ -164,30 +123,6 @@ Result Zones(const Observation& seen) {
               "zones");
   }
   return finding;
-}
-
-Result CheckHosts(const Observation& seen) {
-  const v1::ClusterState& state = seen.state;
-  const std::map<uint32_t, HostKey> hosts = MapHosts(state);
-  // Zones on a single host, and servers of unknown hosts, are not examined.
-  std::set<std::string> names;
-  std::set<HostKey> distinct;
-  for (const auto& [id, host] : hosts) {
-    names.insert(std::get<1>(host));
-    distinct.insert(host);
-  }
-  if (names.size() < 2 || state.replicas() < 2) return std::nullopt;
-  const size_t wanted = std::min<size_t>(distinct.size(), state.replicas());
-  const auto sharing =
-      std::ranges::count_if(state.shards(), [&](const v1::Shard& shard) {
-        return SharesHostNeedlessly(shard, hosts, wanted);
-      });
-  if (sharing == 0) return Good("replicas use as many as they can");
-  return Finding{"", Verdict::kCare,
-                 absl::StrCat(sharing, " of ", state.shards_size(),
-                              " shards have several replicas on one host, "
-                              "although another host is up"),
-                 AdviseOnSharedHosts(state.moves())};
 }
 
 Result CheckHosts(const Observation& seen) {

@@ -30,7 +30,6 @@ paramo_library(server/coordinator COLD
     placement/cluster_facts.cc placement/graces.cc placement/move_round.cc
     placement/rebalancer.cc placement/repair_round.cc placement/room_ledger.cc
     placement/second_replica.cc
-    placement/second_replica.cc
     placement/fences.cc placement/handover_turns.cc placement/shares.cc placement/zones.cc
     placement/replica_sets_return.cc placement/shard_evidence.cc recovery/recovery_records.cc
     recovery/foreign_servers.cc

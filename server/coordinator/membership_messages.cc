@@ -47,8 +47,6 @@ absl::Status ValidateRegistration(const v1::RegisterServerRequest& request) {
       ValidateText("--zone", request.zone(), kLabelBytesMax));
   PARAMO_RETURN_IF_ERROR(
       ValidateText("--host-id", request.host_id(), kLabelBytesMax));
-  PARAMO_RETURN_IF_ERROR(
-      ValidateText("--host-id", request.host_id(), kLabelBytesMax));
   return absl::OkStatus();
 }
 

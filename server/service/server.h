@@ -21,8 +21,9 @@ struct ServerOptions {
   std::string advertise;  // host:port told to others; empty: derived
   std::string metrics_listen = "127.0.0.1:0";
   std::string data_dir;
-  std::string name;  // outlives the data directory; may be empty
-  std::string zone;  // may be empty
+  std::string name;     // outlives the data directory; may be empty
+  std::string zone;     // may be empty
+  std::string host_id;  // likewise
   std::vector<std::string> coordinators;
   // In this group 0 stands for a value derived from the available CPUs and
   // memory (derived_sizes.h).

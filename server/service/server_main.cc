@@ -100,6 +100,13 @@ void DeclarePlacement(Config& config, Options& options) {
             "the failure zone; replicas prefer different zones")
       .Unit("NAME");
   config
+      .Text("host-id", options.server.host_id,
+            "identifies the machine, if containers hide it; replicas prefer "
+            "different hosts")
+      .Unit("NAME")
+      .Default("the kernel's boot id")
+      .Rare();
+  config
       .Text("name", options.server.name,
             "a unique name; a new server replaces a lost one of the same name")
       .Unit("NAME");

@@ -21,10 +21,12 @@ DiskFleet::DiskFleet(const ReplicaSetsOptions& options, uint64_t seed)
       sets_(std::make_unique<ReplicaSets>(options)),
       shards_(options.shard_count, Copy{.lsn = 1}) {}
 
-uint32_t DiskFleet::Add(int64_t capacity, const std::string& zone) {
+uint32_t DiskFleet::Add(int64_t capacity, const std::string& zone,
+                        const std::string& host) {
   const auto server = static_cast<uint32_t>(disks_.size() + 1);
   disks_[server].capacity = capacity;
   disks_[server].zone = zone;
+  disks_[server].host = host;
   Start(server);
   return server;
 }
@@ -37,7 +39,7 @@ void DiskFleet::Start(uint32_t server) {
 
 void DiskFleet::Register(uint32_t server, int64_t capacity) {
   sets_->ExpectStorage(server, capacity, now_);
-  sets_->SetZone(server, disk(server).zone);
+  sets_->SetZone(server, disk(server).zone, disk(server).host);
   sets_->ServerUp({server, disk(server).incarnation}, now_);
 }
 
@@ -76,7 +78,7 @@ void DiskFleet::Elect() {
   for (const auto& [id, one] : disks_) {
     sets_->LoadServer(id, one.drained, copysets_[id],
                       old->rebalancer().planner().shares().Of(id));
-    sets_->SetZone(id, one.zone);
+    sets_->SetZone(id, one.zone, one.host);
     if (one.up) Register(id, /*capacity=*/0);
     if (one.stopping) sets_->SetStopping(id, {});
     if (auto grace = old->graces().Save(id)) sets_->graces().Load(id, *grace);
@@ -150,6 +152,7 @@ void DiskFleet::Decide() {
     fullest_percent_ = std::max(fullest_percent_, percent);
   }
   sets_->Tick(now_);
+  options_.replicas = sets_->replicas();
   for (const auto& [id, one] : disks_) {
     if (shares.Of(id) != shares_before.Of(id)) changed_at_ = now_;
   }

@@ -27,6 +27,7 @@ class DiskFleet {
     int64_t capacity = 0;
     int64_t memory = int64_t{1} << 40;
     std::string zone;
+    std::string host;
     uint64_t incarnation = 1;
     bool up = false;
     bool stopping = false;
@@ -53,7 +54,8 @@ class DiskFleet {
   DiskFleet(const ReplicaSetsOptions& options, uint64_t seed);
 
   // Returns the new server's number, counting from 1.
-  uint32_t Add(int64_t capacity, const std::string& zone = "");
+  uint32_t Add(int64_t capacity, const std::string& zone = "",
+               const std::string& host = "");
   void Start(uint32_t server);
   void Crash(uint32_t server);
   void Stop(uint32_t server);  // takes a step for the handover
@@ -98,7 +100,7 @@ class DiskFleet {
   void DeleteOldCopies(uint32_t server);
   int64_t RecentGrowth() const;
 
-  const ReplicaSetsOptions options_;
+  ReplicaSetsOptions options_;  // with the current number of replicas
   std::mt19937_64 random_;
   std::unique_ptr<ReplicaSets> sets_;
   std::map<uint32_t, uint32_t> copysets_;

@@ -17,6 +17,7 @@ class RepairScenario {
  public:
   RepairScenario(const Options& options, bool forget_copies)
       : traces_(options.trace),
+        shares_hosts_(options.seed % 3 == 2),
         random_(options.seed),
         options_(DrawOptions(forget_copies)),
         fleet_(options_, options.seed),
@@ -70,7 +71,8 @@ class RepairScenario {
     const int64_t zone =
         is_unequal_ ? Between(0, 5) : std::ssize(fleet_.disks());
     fleet_.Add(is_unequal_ ? capacity_ * Between(30, 200) / 100 : capacity_,
-               zones_ == 0 ? "" : absl::StrCat("zone", zone % zones_));
+               zones_ == 0 ? "" : absl::StrCat("zone", zone % zones_),
+               shares_hosts_ ? absl::StrCat("host", zone / 3) : "");
   }
 
   // The rows take 15% to 75% of the average capacity.
@@ -186,6 +188,7 @@ class RepairScenario {
   }
 
   const bool traces_;
+  const bool shares_hosts_;
   std::mt19937_64 random_;
   const ReplicaSetsOptions options_;
   DiskFleet fleet_;

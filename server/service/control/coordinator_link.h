@@ -55,7 +55,6 @@ class CoordinatorLink {
     std::string name = {};
     std::string zone = {};
     std::string host_id = {};
-    std::string host_id = {};
     bool restored = false;
     uint64_t capacity_bytes = 0;  // see MeasureRowCapacity
     std::vector<FormerIncarnation> former_incarnations = {};

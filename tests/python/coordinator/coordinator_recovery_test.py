@@ -155,7 +155,7 @@ def test_the_replication_factor_changes_only_on_request(nodes):
 
 def test_added_servers_get_shards_with_one_replica(tmp_path):
     with RecoveryCluster(tmp_path, servers=1) as nodes:
-        nodes.create("--balance-after=10ms")
+        nodes.create("--balance-after=10ms", "--replicas=1")
         with paramo.connect(nodes.address) as client:
             table = open_table(client, "rows")
             acks = [table.push(KEYS, ONES)]

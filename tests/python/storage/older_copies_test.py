@@ -169,16 +169,3 @@ def test_no_recovery_undoes_an_erasure_unseen(tmp_path, servers):
         losses = nodes.cli("cluster", "losses", "--acknowledge")
         assert losses[-1]["erase_again"] == ["users"]
         assert find_problem(nodes, "losses") is None
-
-
-def test_a_grown_cluster_warns_until_the_replicas_are_chosen(tmp_path):
-    with RecoveryCluster(tmp_path) as nodes:
-        nodes.failure_timeout = PATIENT
-        nodes.start_coordinator("--servers=1")
-        nodes.start_servers()
-        assert nodes.cli("status")["replicas"] == 1
-        assert "one replica" in find_problem(nodes, "replicas")["found"]
-        for flags in (["--replicas=1"], []):
-            nodes.kill_coordinator()
-            nodes.start_coordinator(*flags)
-            assert find_problem(nodes, "replicas") is None

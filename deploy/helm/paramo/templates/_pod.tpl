@@ -118,6 +118,10 @@ env:
   - name: PARAMO_ADDRESS
     value: {{ include "paramo.address" $ }}
   {{- end }}
+  {{- if eq $component "server" }}
+  - name: PARAMO_HOST_ID
+    valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+  {{- end }}
   {{- with $values.zoneFrom }}
   - name: PARAMO_ZONE
     valueFrom:

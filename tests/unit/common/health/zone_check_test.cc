@@ -9,6 +9,7 @@ namespace paramo::health {
 namespace {
 
 using ::testing::ElementsAre;
+using ::testing::HasSubstr;
 using ::testing::IsEmpty;
 using ::testing::Key;
 using ::testing::Pair;
@@ -59,6 +60,52 @@ TEST(ZoneCheck, DrainingAServerEvensOutTheZonesAtOnce) {
   EXPECT_THAT(FindCriticalZones(cluster.state), ElementsAre(Key("a")));
   cluster.server(2).set_drained(true);
   EXPECT_THAT(FindCriticalZones(cluster.state), IsEmpty());
+}
+
+// Has one server for each letter of `hosts`, and one shard.
+struct HostedCluster : ObservedCluster {
+  HostedCluster(const std::string& hosts, const std::vector<uint32_t>& in_sync)
+      : ObservedCluster(hosts.size()) {
+    for (uint32_t id = 1; id <= hosts.size(); ++id) {
+      server(id).set_host(hosts.substr(id - 1, 1));
+    }
+    state.set_replicas(in_sync.size());
+    AddShard(in_sync);
+  }
+
+  Finding Examine() const { return CheckHosts(seen).value_or(Finding()); }
+  bool IsReported() const { return Examine().verdict == Verdict::kCare; }
+};
+
+TEST(HostCheck, ReportsOnlyReplicasThatCouldUseMoreHosts) {
+  EXPECT_TRUE(HostedCluster("aab", {1, 2}).IsReported());
+  EXPECT_TRUE(HostedCluster("aabc", {1, 2, 3}).IsReported());
+  EXPECT_FALSE(HostedCluster("aab", {1, 3}).IsReported());
+  EXPECT_FALSE(HostedCluster("aabb", {1, 2, 3}).IsReported());
+  EXPECT_FALSE(CheckHosts(HostedCluster("aaa", {1, 2}).seen));
+  EXPECT_FALSE(CheckHosts(HostedCluster("aab", {1}).seen));
+}
+
+TEST(HostCheck, AHostThatIsDownOrDrainedIsNoAlternative) {
+  HostedCluster cluster("aabc", {1, 2});
+  cluster.server(3).set_drained(true);
+  EXPECT_TRUE(cluster.IsReported());
+  cluster.server(4).set_status(v1::SERVER_STATUS_DOWN);
+  EXPECT_FALSE(cluster.IsReported());
+}
+
+TEST(HostCheck, AnOlderCoordinatorReportsNoHosts) {
+  ZonedCluster cluster("aab", {1, 2});
+  EXPECT_FALSE(CheckHosts(cluster.seen));
+}
+
+TEST(HostCheck, TheAdviceNamesWhatTheReplicasWaitFor) {
+  HostedCluster cluster("aab", {1, 2});
+  EXPECT_THAT(cluster.Examine().advice, HasSubstr("--balance-after"));
+  cluster.state.mutable_moves()->set_replicas(1);
+  EXPECT_THAT(cluster.Examine().advice, HasSubstr("wait until"));
+  cluster.state.mutable_moves()->set_without_room(1);
+  EXPECT_THAT(cluster.Examine().advice, HasSubstr("disk space"));
 }
 
 }  // namespace

@@ -5,6 +5,7 @@
 
 #include <algorithm>
 #include <memory>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -30,12 +31,14 @@ class RebalancerTest : public ::testing::Test {
 
   // The capacities are in shards.
   sim::DiskFleet& Start(const std::vector<int>& capacities,
-                        const std::string& zones = "") {
+                        const std::string& zones = "",
+                        const std::string& hosts = "") {
     options_.servers_expected = capacities.size();
     fleet_ = std::make_unique<sim::DiskFleet>(options_, /*seed=*/1);
     for (size_t i = 0; i < capacities.size(); ++i) {
       fleet_->Add(capacities[i] * kShard,
-                  zones.empty() ? "" : zones.substr(i, 1));
+                  zones.empty() ? "" : zones.substr(i, 1),
+                  hosts.empty() ? "" : hosts.substr(i, 1));
     }
     ResizeAll(kShard);
     fleet_->Run(5);
@@ -46,6 +49,22 @@ class RebalancerTest : public ::testing::Test {
       fleet_->Resize(shard, bytes);
     }
   }
+  int CountShardsOnOneHost() {
+    int count = 0;
+    for (const ReplicaSet& set : fleet_->sets().sets()) {
+      std::set<std::string> hosts;
+      for (const ServerLife& life : set.in_sync) {
+        hosts.insert(fleet_->disk(life.server).host);
+      }
+      count += hosts.size() == 1;
+    }
+    return count;
+  }
+  sim::DiskFleet& StartGrowing(int capacity) {
+    options_.replicas = 1;
+    options_.adds_second_replica = true;
+    return Start({capacity}, "", "a");
+  }
   void ExpectWhole() {
     ASSERT_TRUE(fleet_->Settle());
     EXPECT_EQ(fleet_->CountMissing(), 0);
@@ -55,6 +74,69 @@ class RebalancerTest : public ::testing::Test {
   ReplicaSetsOptions options_;
   std::unique_ptr<sim::DiskFleet> fleet_;
 };
+
+TEST_F(RebalancerTest, OneRebalanceSeparatesReplicasOnceTheHostsAreKnown) {
+  sim::DiskFleet& fleet = Start({99, 99, 99, 99});
+  for (const uint32_t id : {1, 2, 3, 4}) {
+    fleet.disk(id).host = id <= 2 ? "a" : "b";
+  }
+  const int sharing = CountShardsOnOneHost();
+  ASSERT_GT(sharing, 0);
+  fleet.Elect();
+  ExpectWhole();
+  EXPECT_EQ(CountShardsOnOneHost(), 0);
+  EXPECT_LE(fleet.tally().checkpoints, sharing + 2);
+  for (const uint32_t id : {1, 2, 3, 4}) EXPECT_EQ(fleet.CountHeld(id), 12);
+}
+
+TEST_F(RebalancerTest, TheOnlyServerOfAHostHoldsEveryShardWhileTheyFit) {
+  sim::DiskFleet& fleet = Start({50, 50, 50, 50}, "", "aaab");
+  EXPECT_EQ(fleet.CountHeld(4), 24);
+  ResizeAll(2 * kShard);
+  ExpectWhole();
+  EXPECT_LE(fleet.CountHeld(4), 20);
+  EXPECT_GE(fleet.CountHeld(4), 18);
+  EXPECT_GT(fleet.sets().CountMoves().without_room, 0);
+  ResizeAll(kShard);
+  ExpectWhole();
+  EXPECT_EQ(CountShardsOnOneHost(), 0);
+}
+
+TEST_F(RebalancerTest, RepairsAndDrainsKeepReplicasOnDifferentHosts) {
+  sim::DiskFleet& fleet = Start({99, 99, 99, 99}, "zzzz", "aabb");
+  fleet.Crash(1);
+  fleet.SetDrained(3, true);
+  ExpectWhole();
+  EXPECT_EQ(CountShardsOnOneHost(), 0);
+}
+
+TEST_F(RebalancerTest, ASecondServerBringsTheSecondReplicaWithOneCopyEach) {
+  sim::DiskFleet& fleet = StartGrowing(50);
+  ExpectWhole();
+  EXPECT_EQ(fleet.sets().replicas(), 1);
+  fleet.Add(50 * kShard, "", "b");
+  ExpectWhole();
+  EXPECT_EQ(fleet.sets().replicas(), 2);
+  EXPECT_EQ(fleet.tally().checkpoints, 24);
+}
+
+TEST_F(RebalancerTest, TheSecondReplicaWaitsUntilAllShardsHaveRoom) {
+  sim::DiskFleet& fleet = StartGrowing(30);
+  fleet.Add(30 * kShard, "", "b");
+  ExpectWhole();
+  EXPECT_EQ(fleet.sets().replicas(), 1);
+  EXPECT_EQ(fleet.CountHeld(2), 12);
+  fleet.Add(30 * kShard, "", "c");
+  ExpectWhole();
+  EXPECT_EQ(fleet.sets().replicas(), 2);
+}
+
+TEST_F(RebalancerTest, ServersThatMayShareADiskCountItsFreeSpaceOnce) {
+  sim::DiskFleet& fleet = StartGrowing(40);
+  for (int i = 0; i < 2; ++i) fleet.Add(19 * kShard, "", "a");
+  fleet.Run(8);
+  EXPECT_EQ(fleet.sets().replicas(), 1);
+}
 
 // Each server holds 12 shards, and copies may bring it to 14.
 TEST_F(RebalancerTest, ReplicasThatFitNowhereWaitForTheReportedSpace) {

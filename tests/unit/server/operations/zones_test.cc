@@ -1,4 +1,4 @@
-// Placement by zone, and the reservations of a stopping server.
+// Placement by zone and host, and the reservations of a stopping server.
 #include <random>
 
 #include "tests/unit/server/coordinator/replica_sets_testing.h"
@@ -66,6 +66,64 @@ TEST_F(ZonesTest, ReplicasUseAsManyZonesAsTheyCan) {
         ASSERT_EQ(set.in_sync.size(), options.replicas);
         ASSERT_EQ(used.size(), std::min(all.size(), set.in_sync.size()));
       }
+    }
+  }
+}
+
+// The clusters grow to several copysets, with hosts of very different sizes.
+TEST_F(ZonesTest, ReplicasUseAsManyHostsAsTheyCanWithAndWithoutZones) {
+  for (uint32_t seed = 0; seed < 60; ++seed) {
+    SCOPED_TRACE(seed);
+    std::mt19937 random(seed);
+    ReplicaSetsOptions options = Options(32, 2 + seed % 3, 4);
+    options.balance_after = absl::Seconds(1);
+    ReplicaSets sets(options);
+    const uint32_t host_count = 1 + random() % 8;
+    const uint32_t zone_count = random() % 4;
+    const auto name_zone = [&](uint32_t host) {
+      return zone_count == 0 ? "" : std::to_string(host % zone_count);
+    };
+    std::map<uint32_t, uint32_t> hosts;
+    const auto count_domains = [&](const std::vector<ServerLife>& lives) {
+      std::set<std::string> used_zones;
+      std::set<uint32_t> used_hosts;
+      for (const ServerLife& life : lives) {
+        used_zones.insert(name_zone(hosts[life.server]));
+        used_hosts.insert(hosts[life.server]);
+      }
+      return std::pair(std::min<size_t>(used_zones.size(), options.replicas),
+                       std::min<size_t>(used_hosts.size(), options.replicas));
+    };
+    std::vector<ServerLife> all;
+    for (uint32_t server = 1; server <= 18; ++server) {
+      const uint32_t limit = 1 + random() % host_count;
+      const uint32_t host = hosts[server] = random() % limit;
+      sets.SetZone(server, name_zone(host), std::to_string(host));
+      Up(sets, server);
+      all.push_back(Life(server));
+      if (server < 4 || server % 2 == 1) continue;
+      ASSERT_TRUE(server == 4 || Converge(sets));
+      for (const ReplicaSet& set : sets.sets()) {
+        ASSERT_EQ(set.in_sync.size(), options.replicas);
+        ASSERT_EQ(count_domains(set.in_sync), count_domains(all)) << server;
+      }
+    }
+  }
+}
+
+TEST_F(ZonesTest, OneHostIsPlacedLikeUnknownHosts) {
+  for (uint32_t servers = 2; servers <= 20; ++servers) {
+    const ReplicaSetsOptions options = Options(64, 2 + servers % 2, servers);
+    ReplicaSets known(options);
+    ReplicaSets unknown(options);
+    for (uint32_t server = 1; server <= servers; ++server) {
+      known.SetZone(server, "", "host");
+      Up(known, server);
+      Up(unknown, server);
+    }
+    for (ShardId shard = 0; shard < options.shard_count; ++shard) {
+      ASSERT_EQ(known.sets()[shard].in_sync, unknown.sets()[shard].in_sync)
+          << servers << " servers";
     }
   }
 }
