@@ -347,7 +347,27 @@ class DatasetSource:
         most = max(left.values())
         if owners := [x for x in members for _ in range(most - left[x])]:
             pool = max(self._sampler.examples - ledger.cursor, 0)
-            self._cut(ledger, owners, min(pool, self._batch * len(owners)))
+            if pool >= len(owners) or not self._split_batch(ledger, owners):
+                self._cut(ledger, owners, min(pool, self._batch * len(owners)))
+
+    def _split_batch(self, ledger: Ledger, owners: Sequence[str]) -> bool:
+        """Gives each owner a part of some lane's last batch, if one has enough
+        examples that no shard has seen."""
+        for lane in ledger.lanes:
+            span = Span(*lane.key)
+            free = min(
+                (span.size - lane.offset - 1) % self._batch + 1,
+                (span.size - 1) % span.width + 1,  # consecutive positions
+                span.size - _touched(lane),
+            )
+            if width := free // (len(owners) + 1):
+                end = span.position(span.size - 1) + 1
+                for owner in owners:
+                    end -= width
+                    ledger.add([end, width, width, end + width], owner)
+                lane.key[-1] = end
+                return True
+        return False
 
     def _cut(self, ledger: Ledger, owners: Sequence[str], count: int) -> None:
         """Divides the next examples into one batch for each owner.
@@ -357,7 +377,7 @@ class DatasetSource:
         if count < len(owners):
             warn(
                 f"epoch {ledger.epoch} repeats {len(owners) - count} examples, "
-                "so that each worker has a batch. drop_last=True avoids that"
+                "so that each worker has a batch, as DistributedSampler does"
             )
         width, wider = divmod(max(count, len(owners)), len(owners))
         for index, owner in enumerate(owners):
@@ -380,12 +400,17 @@ class DatasetSource:
         """Frees all after the last trained example, for any new division."""
         ledger.cursor = ledger.floor
         for lane in ledger.lanes:
-            if top := max([lane.offset, *(x.upto for x in lane.covers)]):
+            if top := _touched(lane):
                 end = Span(*lane.key).position(top - 1) + 1
                 ledger.cursor = max(ledger.cursor, end)
         for lane in ledger.lanes:
             lane.key[-1] = min(lane.key[-1], ledger.cursor)
         self._drop_complete(ledger)
+
+
+def _touched(lane: Lane) -> int:
+    """Returns the offset after the last example that any shard has."""
+    return max([lane.offset, *(x.upto for x in lane.covers)])
 
 
 def _handed(lane: Lane, turn: Turn) -> int:
