@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Iterator
 from typing import Any
 
-from paramo.errors import InvalidArgument
+from paramo.errors import InvalidArgument, NotFound
 
 RESET_MOMENTS = (
     "to reset them, call load_state_dict({**optimizer.state_dict()"
@@ -133,3 +133,13 @@ def check_count(name: str, value: Any, least: int = 1) -> int:
     if not isinstance(value, numbers.Integral) or int(value) < least:
         raise invalid(f"{name} is {value!r}", f"pass an integer from {least}")
     return int(value)
+
+
+def table_replaced(name: str) -> NotFound:
+    return NotFound(
+        f"table {name} was dropped or replaced",
+        action="look up rows",
+        table=name,
+        hint="start the trainer again. A reset replaces the tables of earlier "
+        "trials, so give each trial that you keep its own name=",
+    )

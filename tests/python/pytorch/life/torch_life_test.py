@@ -356,6 +356,8 @@ def test_a_deleted_model_does_not_block_its_connection(client, name):
         for _ in range(2):
             with pytest.raises(paramo.NotFound, match="dropped or replaced"):
                 rows.sum()
+        with pytest.raises(paramo.NotFound, match="dropped or replaced"):
+            model.rows["goods"].weight.sum()
     plain = Shop()
     end = day(client, f"{name}-b", Shop())[1]
     torch.testing.assert_close(end, train(plain, adagrad(plain)))

@@ -13,6 +13,7 @@ from torch import Tensor
 from paramo.cluster import Cluster
 from paramo.errors import NotFound
 from paramo.internal import Link
+from paramo.torch.messages import table_replaced
 from paramo.torch.step import inputs, pooling
 from paramo.torch.step.calls import Call, wait_for_rows
 from paramo.torch.step.lookup import Lookups
@@ -170,7 +171,7 @@ class Reads:
                 if not (gone := [x for x in missing if x.rows.is_replaced()]):
                     raise
                 for call in gone:
-                    call.error = _replaced(call.rows.name)
+                    call.error = table_replaced(call.rows.name)
 
 
 def _pull(calls: Sequence[Call]) -> None:
@@ -179,16 +180,6 @@ def _pull(calls: Sequence[Call]) -> None:
     Link(cluster).pull([lookups.part()])
     lookups.receive()
     lookups.serve(calls)
-
-
-def _replaced(name: str) -> NotFound:
-    return NotFound(
-        f"table {name} was dropped or replaced",
-        action="look up rows",
-        table=name,
-        hint="start the trainer again. A reset replaces the tables of earlier "
-        "trials, so give each trial that you keep its own name=",
-    )
 
 
 _reads: weakref.WeakKeyDictionary[Cluster, Reads] = weakref.WeakKeyDictionary()

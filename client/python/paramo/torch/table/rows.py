@@ -13,11 +13,12 @@ import torch
 from torch import Tensor
 
 from paramo.cluster import Cluster
+from paramo.errors import NotFound
 from paramo.internal import Link
 from paramo.rules import Initializer, Rule
 from paramo.table import Table
 from paramo.table_batch import Edits, have_rows
-from paramo.torch.messages import invalid, warn, warn_resumed
+from paramo.torch.messages import invalid, table_replaced, warn, warn_resumed
 from paramo.torch.table import translate, upload
 from paramo.torch.table.checks import RowChecks
 from paramo.torch.table.gradient import RowGradient, Sparse
@@ -372,9 +373,13 @@ class Rows:
         """
         is_undecided = for_write and self._backing.table is None
         table = self.target.blank() if is_undecided else self.source()
-        return self.overlay(
-            keys, torch.from_numpy(table.pull(key_array(keys), codec="f32"))
-        )
+        try:
+            rows = table.pull(key_array(keys), codec="f32")
+        except NotFound as error:
+            if self.is_replaced():
+                raise table_replaced(self.name) from error
+            raise
+        return self.overlay(keys, torch.from_numpy(rows))
 
     def overlay(self, keys: Tensor, rows: Tensor) -> Tensor:
         """Replaces pulled rows with those that only this process has."""
