@@ -383,19 +383,20 @@ def test_the_tables_of_an_abandoned_job(local, cluster, name, faults):
     assert "unfinished job" not in erase()
 
 
-def test_an_erasure_that_misses_a_row_gives_advice(local, name):
+def test_an_erasure_that_misses_a_row_gives_advice(local, cluster, name):
     def erase(table, key):
         table = f"{name}.{table}"
-        done = snapshots.run(local, "table", "erase", table, f"--key={key}")
-        assert done.returncode == 0
-        return done.stderr
+        return snapshots.run(local, "table", "erase", table, f"--key={key}")
 
     deepfm = {"kind": "deepfm", "dim": 2, "hidden": [2]}
     write_day(name, 0, model=deepfm, tables={"storage": "bf16"})  # two tables
     run(JOB)
-    assert "feature_key" in erase("weight", 42)
-    assert f"{name}.embedding also holds" in erase("weight", FAN)
-    assert "paramo:" not in erase("embedding", FAN)
+    refused = erase("weight", 42)
+    assert refused.returncode != 0 and "--column" in refused.stderr
+    for table in "weight", "embedding":  # the second is a repetition
+        done = erase(table, FAN)
+        assert done.returncode == 0 and "paramo:" not in done.stderr
+        assert not fan_has_row(cluster.table(f"{name}.embedding"))
 
 
 def test_a_version_with_expiry_warns_of_its_figures(local, name, tmp_path):

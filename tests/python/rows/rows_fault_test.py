@@ -182,7 +182,8 @@ def test_replicas_drop_the_same_oldest_rows(servers, rng):
         table = cluster.table("t")
         for limit, batches, fault in zip((6000, 9000, 4000), keys, faults,
                                          strict=True):
-            [shown] = servers.cli("table", "alter", "t", f"--max-rows={limit}")
+            [shown] = servers.cli("table", "alter", "t", f"--max-rows={limit}",
+                                  "--yes")
             assert shown["max_rows"] == limit
             for batch in batches:
                 table.push(batch, np.ones((len(batch), 1), np.float32))

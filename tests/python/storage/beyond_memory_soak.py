@@ -131,7 +131,7 @@ def list_events(nodes, client, snapshots):
 
     def expire():
         age = f"--expire-after={2 * PART_SECONDS:.0f}s"
-        nodes.cli("table", "alter", "old", age)
+        nodes.cli("table", "alter", "old", age, "--yes")
         wait_for(lambda: count_old_rows() == USED_OLD_ROWS)
 
     return [
