@@ -32,7 +32,7 @@ paramo_library(server/coordinator COLD
     placement/second_replica.cc
     placement/fences.cc placement/handover_turns.cc placement/shares.cc placement/zones.cc
     placement/replica_sets_return.cc placement/shard_evidence.cc recovery/recovery_records.cc
-    recovery/foreign_servers.cc
+    recovery/erased_keys.cc recovery/foreign_servers.cc
     recovery/duplicates.cc recovery/rebuild.cc recovery/recovery.cc state_version.cc
     snapshots/agents.cc snapshots/job_checkpoint.cc snapshots/leveler.cc
     snapshots/manifest_builder.cc snapshots/publish.cc snapshots/schedules.cc
