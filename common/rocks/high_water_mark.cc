@@ -156,18 +156,27 @@ rocksdb::Status HighWaterMark::Write(rocksdb::WriteBatch& batch) {
   synced.sync = true;
   PARAMO_RETURN_IF_ERROR(db_->Write(synced, &batch));
   digest_ = digest;
-  Advance();
-  return rocksdb::Status::OK();
+  // A sync that overlaps the failure of an ext4 volume can report success and
+  // lose its data. The next write fails.
+  const int error = WriteMark();
+  if (error == 0 || error == ENOSPC || error == EDQUOT) {
+    return rocksdb::Status::OK();
+  }
+  return rocksdb::Status::IOError(path_, std::strerror(error));
 }
 
 void HighWaterMark::Advance() {
+  if (const int error = WriteMark(); error != 0) {
+    LogWarning("%s", ToString(ErrnoStatus(error, "writing " + path_)));
+  }
+}
+
+int HighWaterMark::WriteMark() {
   Mark mark = {.sequence = db_->GetLatestSequenceNumber(), .digest = digest_};
   mark.checksum = ChecksumOf(mark);
   mark.identity = identity_;
   mark.whole_checksum = WholeChecksumOf(mark);
-  if (pwrite(file_.get(), &mark, sizeof(mark), 0) != sizeof(mark)) {
-    LogWarning("%s", ToString(ErrnoStatus(errno, "writing " + path_)));
-  }
+  return pwrite(file_.get(), &mark, sizeof(mark), 0) < 0 ? errno : 0;
 }
 
 }  // namespace paramo

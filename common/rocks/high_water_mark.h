@@ -51,13 +51,17 @@ class HighWaterMark {
 
   // Writes and syncs `batch`, then advances the mark. The batch may contain
   // only Put and Delete in the default column family.
-  // Errors: of RocksDB.
+  // Errors: of RocksDB; IOError if the mark cannot be written although the disk
+  //         has room. The batch is then readable, but may not be durable.
   rocksdb::Status Write(rocksdb::WriteBatch& batch);
 
   // Advances the mark after a durable change to another column family.
   void Advance();
 
  private:
+  // Returns 0 or an errno.
+  int WriteMark();
+
   const std::string path_;
   Descriptor file_;
   rocksdb::DB* db_ = nullptr;

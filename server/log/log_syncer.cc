@@ -68,7 +68,7 @@ absl::Status Log::Sync() {
   const absl::Duration began = SteadyClock().Now();
   PARAMO_RETURN_IF_ERROR(file->Sync());
   const absl::Duration took = SteadyClock().Now() - began;
-  mark_.SetDurable(position);
+  PARAMO_RETURN_IF_ERROR(mark_.SetDurable(position));
   MutexLock telling(tell_mu_);
   {
     MutexLock lock(mu_);

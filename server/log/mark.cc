@@ -58,7 +58,7 @@ absl::Status LogMark::Open(const std::string& path, const LogExtent& extent,
   return SetOldest(extent.oldest);
 }
 
-// The updates of the end ignore errors, because the mark may lag.
+// These two updates ignore errors, because the mark may lag.
 void LogMark::SetNewest(uint64_t number, uint32_t header_crc,
                         uint64_t position) {
   MutexLock lock(mu_);
@@ -74,10 +74,12 @@ void LogMark::SetWritten(uint64_t position) {
   Write();
 }
 
-void LogMark::SetDurable(uint64_t position) {
+absl::Status LogMark::SetDurable(uint64_t position) {
+  if (!file_.valid()) return absl::OkStatus();
   MutexLock lock(mu_);
   extent_.durable = std::max(extent_.durable, position);
-  Write();
+  if (Write() || errno == ENOSPC || errno == EDQUOT) return absl::OkStatus();
+  return ErrnoStatus(errno, "writing " + path_);
 }
 
 absl::Status LogMark::SetOldest(uint64_t number) {

@@ -49,7 +49,10 @@ class LogMark {
   // A new segment is durable up to `position`.
   void SetNewest(uint64_t number, uint32_t header_crc, uint64_t position);
   void SetWritten(uint64_t position);
-  void SetDurable(uint64_t position);
+  // Also confirms the sync: one that overlaps the failure of an ext4 volume can
+  // report success and lose its data, but the next write fails.
+  // Errors: of writing, except for a full disk
+  absl::Status SetDurable(uint64_t position);
   // Older segments may be deleted once this has succeeded.
   // Errors: of the disk
   absl::Status SetOldest(uint64_t number);

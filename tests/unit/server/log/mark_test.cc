@@ -4,6 +4,7 @@
 #include <filesystem>
 #include <string>
 
+#include "tests/kit/failing_file.h"
 #include "tests/unit/server/log/log_test_util.h"
 
 namespace paramo {
@@ -59,6 +60,20 @@ TEST_F(LogMarkTest, AnIntactLogLacksNothing) {
   RunOnce(second_);
   EXPECT_THAT(Reopen(disk_)->corruptions(), IsEmpty());
   EXPECT_THAT(Reopen(disk_, "boot-2")->corruptions(), IsEmpty());
+}
+
+TEST_F(LogMarkTest, ASyncFailsIfTheVolumeFailsRightAfterIt) {
+  const std::unique_ptr<Log> log = Start(Marked(disk_));
+  ASSERT_TRUE(FailWritesTo(path_, WriteFailure::kBroken));
+  AppendAlone(*log, first_);
+  EXPECT_FALSE(log->SyncAppended().ok());
+}
+
+TEST_F(LogMarkTest, LagsOnAFullDisk) {
+  const std::unique_ptr<Log> log = Start(Marked(disk_));
+  ASSERT_TRUE(FailWritesTo(path_, WriteFailure::kFull));
+  AppendAlone(*log, first_);
+  EXPECT_TRUE(log->SyncAppended().ok());
 }
 
 TEST_F(LogMarkTest, MissingSegmentsDamageEveryShard) {

@@ -4,6 +4,7 @@
 #include <vector>
 
 #include "server/store/meta_store.h"
+#include "tests/kit/failing_file.h"
 #include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {
@@ -118,6 +119,20 @@ TEST(HighWaterMark, MayLagBehindTheDatabase) {
   store.reset();
   WriteWholeFile(dir.path() + "/marks/meta", mark);
   EXPECT_EQ(ReadMeta(dir.path()).value_or(""), "a=b;format=paramo-meta-1;");
+}
+
+TEST(HighWaterMark, AWriteFailsIfTheVolumeFailsRightAfterItsSync) {
+  const TempDir dir;
+  auto store = *MetaStore::Open(dir.path());
+  ASSERT_TRUE(FailWritesTo(dir.path() + "/marks/meta", WriteFailure::kBroken));
+  EXPECT_FALSE(store->Put("a", "b").ok());
+}
+
+TEST(HighWaterMark, LagsOnAFullDisk) {
+  const TempDir dir;
+  auto store = *MetaStore::Open(dir.path());
+  ASSERT_TRUE(FailWritesTo(dir.path() + "/marks/meta", WriteFailure::kFull));
+  EXPECT_TRUE(store->Put("a", "b").ok());
 }
 
 // Compaction resets the sequence numbers in files, and a drop deletes files.
