@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "absl/strings/str_cat.h"
+
 namespace paramo {
 namespace {
 
@@ -104,6 +106,30 @@ constexpr ReturnCase kReturnCases[] = {
     {"unproven", Otherwise, ReturnVerdict::kLeadsUnproven},
 };
 
+absl::string_view DescribeVerdict(ReturnVerdict verdict) {
+  switch (verdict) {
+    case ReturnVerdict::kFollows:
+      return "may be overwritten";
+    case ReturnVerdict::kIsKept:
+      return "is kept until an operator chooses a copy";
+    case ReturnVerdict::kReplacesPrimary:
+      return "replaces that of the primary";
+    case ReturnVerdict::kLeads:
+    case ReturnVerdict::kLeadsUnproven:
+      return "may lead";
+    case ReturnVerdict::kLeadsWithLoss:
+      return "may lead, with a loss of data";
+    case ReturnVerdict::kReturns:
+      return "may lead once all replicas are back";
+    case ReturnVerdict::kIsRecoverable:
+      return "may lead after a recovery";
+    case ReturnVerdict::kIsOutdated:
+    case ReturnVerdict::kWaits:
+      break;
+  }
+  return "may not lead";
+}
+
 }  // namespace
 
 const ReturnCase& JudgeReturn(const ReturningCopy& copy,
@@ -111,6 +137,11 @@ const ReturnCase& JudgeReturn(const ReturningCopy& copy,
   return *std::ranges::find_if(kReturnCases, [&](const ReturnCase& one) {
     return one.applies(copy, shard);
   });
+}
+
+std::string DescribeReturn(const ReturnCase& judged) {
+  return absl::StrCat(DescribeVerdict(judged.verdict), " (case ", judged.name,
+                      ")");
 }
 
 }  // namespace paramo

@@ -4,6 +4,7 @@
 #pragma once
 
 #include <optional>
+#include <string>
 
 #include "absl/strings/string_view.h"
 #include "absl/types/span.h"
@@ -62,5 +63,8 @@ struct ReturnCase {
 // Returns the table's first case that applies. The last one always does.
 const ReturnCase& JudgeReturn(const ReturningCopy& copy,
                               const ShardKnowledge& shard);
+
+// For the log, after "the copy": "is kept (case committed_more)".
+std::string DescribeReturn(const ReturnCase& judged);
 
 }  // namespace paramo

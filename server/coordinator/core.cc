@@ -570,6 +570,7 @@ void Core::CheckReach(absl::Duration now) {
 }
 
 void Core::OnReports(const v1::HeartbeatRequest& beat, absl::Duration now) {
+  if (beat.has_loading()) return membership_->OnLoading(beat);
   // Of another life, or of a server that looks dead: it will say it again.
   const v1::Server* server = membership_->Find(beat.server_id());
   if (server == nullptr || server->incarnation() != beat.incarnation()) return;

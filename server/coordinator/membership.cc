@@ -7,6 +7,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
@@ -469,6 +470,14 @@ void Membership::OnReports(const v1::HeartbeatRequest& beat,
   StoreChangedSets();
 }
 
+void Membership::OnLoading(const v1::HeartbeatRequest& beat) {
+  if (beat.loading().cluster_id() != options_.cluster_id) return;
+  if (sets_.graces().OnLoading(beat.server_id(), beat.loading().process())) {
+    LogInfo("server %d is loading its store; its shards wait while it advances",
+            beat.server_id());
+  }
+}
+
 void Membership::WarnIfOutdated(const ReplicaNews& news) {
   if (!news.unconfirmed || news.shard >= sets_.sets().size()) return;
   const ReplicaSet& set = sets_.sets()[news.shard];
@@ -562,7 +571,17 @@ void Membership::Tick(absl::Duration now) {
   if (!alarmed_) waiting_.clear();
 }
 
+void Membership::LogJudgedCopies() {
+  for (const auto& [key, shards] : sets_.TakeJudged()) {
+    const auto& [server, judged] = key;
+    LogInfo("shard%s %s: the copy on server %d %s",
+            shards.size() == 1 ? "" : "s", absl::StrJoin(shards, ", "), server,
+            DescribeReturn(*judged));
+  }
+}
+
 void Membership::StoreChangedSets() {
+  LogJudgedCopies();
   for (const auto& [id, copyset] : sets_.TakeReassigned()) {
     servers_.at(id)->set_copyset(copyset);
     Store(*servers_.at(id));

@@ -94,6 +94,9 @@ class Membership {
   // whether it is stopping.
   void OnReports(const v1::HeartbeatRequest& beat, absl::Duration now);
 
+  // A server that has yet to register makes progress in loading its store.
+  void OnLoading(const v1::HeartbeatRequest& beat);
+
   // A client cannot reach some servers. Unknown ones are ignored.
   // Errors: INVALID_ARGUMENT  more than kServersMax
   absl::Status OnUnreachable(const v1::ReportUnreachableRequest& request,
@@ -153,6 +156,7 @@ class Membership {
   void ServerUp(const v1::Server& server, absl::Duration now,
                 uint64_t continues, uint64_t capacity_bytes);
   void StoreChangedSets();
+  void LogJudgedCopies();
   void StoreGraceAndShare(v1::Server& server);
   void PublishRooms();
   void PublishMoves();

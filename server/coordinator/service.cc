@@ -143,6 +143,15 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
     if (!found.ok())
       return Refuse("Heartbeat", context, reactor, found.status());
     Term& term = **found;
+    const auto post_reports = [&] {
+      return term.loop->Post([beat = *request](Core& core, absl::Duration now) {
+        core.OnReports(beat, now);
+      });
+    };
+    if (request->has_loading()) {
+      Finish("Heartbeat", reactor, post_reports());
+      return reactor;
+    }
     const auto state = parts_.watch.state();
     if (state != nullptr &&
         !DescendsFrom(*state, {request->seen_version(), request->seen_run()})) {
@@ -164,9 +173,7 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
          request->has_progress() || !request->replicas().empty() ||
          request->has_storage() || request->has_positions())) {
       // Dropped when the inbox is full: replicas say it again.
-      (void)term.loop->Post([beat = *request](Core& core, absl::Duration now) {
-        core.OnReports(beat, now);
-      });
+      post_reports().IgnoreError();
     }
     if (advanced.ok() && request->has_quotas()) {
       // Likewise: the next report follows soon.

@@ -39,6 +39,8 @@
 
 namespace paramo {
 
+struct ReturnCase;
+
 // What a replica made of a message. Around losses and failovers some are not
 // taken in a healthy cluster too; none is ever kDiverged.
 enum class PeerVerdict {
@@ -96,6 +98,9 @@ class ReplicaListener {
   // what only memory had. This replica does nothing any more: wipe the data,
   // then make a new one. Repeated.
   virtual void OnVoid() = 0;
+  // This copy has records and is out of sync. From now on it is kept, or its
+  // primary may overwrite it.
+  virtual void OnJudged(const ReturnCase& /*judged*/) {}
   // Every record given to Replica::Replay so far is applied.
   virtual void OnReplayed() {}
   // The state may hold changes of records up to here that Apply has yet to

@@ -50,7 +50,16 @@ void Replica::UpdateConflict(const ShardConfig& config) {
       .committed = {tail_.EpochOf(committed_), committed_},
       .last_change = FindLastChange()};
   const ShardKnowledge shard = {.takeovers = config.unchecked_takeovers};
-  conflicts_ = JudgeReturn(copy, shard).verdict == ReturnVerdict::kIsKept;
+  const ReturnCase& judged = JudgeReturn(copy, shard);
+  const bool is_kept = judged.verdict == ReturnVerdict::kIsKept;
+  const bool begins_to_learn =
+      std::ranges::count(config.learners, options_.self) > 0 &&
+      std::ranges::count(pending_ ? pending_->learners : config_.learners,
+                         options_.self) == 0;
+  if (last() > 0 && (is_kept ? !conflicts_ : begins_to_learn)) {
+    listener_.OnJudged(judged);
+  }
+  conflicts_ = is_kept;
 }
 
 CopyEnd Replica::FindLastChange() const {

@@ -21,9 +21,9 @@ paramo_library(server/service
     startup/file_proof.cc
     startup/replay_plan.cc startup/start_verdict.cc startup/startup_progress.cc
     startup/startup_damage.cc startup/startup_reporter.cc startup/stored_meta.cc
-    startup/stored_rows.cc
+    startup/shard_startup.cc startup/stored_rows.cc storage/stored_view.cc
     control/coordinator_link.cc control/progress_reporter.cc control/restart.cc
-    control/cluster_release.cc control/shard_watch.cc
+    control/cluster_release.cc control/loading_reporter.cc control/shard_watch.cc
   DEPS paramo::common_health paramo::common_transport paramo::common_wire paramo::server_log
     paramo::server_shard paramo::server_store
   PRIVATE_DEPS paramo::common_config paramo::common_routing paramo::common_snapshot

@@ -28,6 +28,7 @@
 #include "server/admin/search_service.h"
 #include "server/admin/table_usage.h"
 #include "server/service/control/coordinator_link.h"
+#include "server/service/control/loading_reporter.h"
 #include "server/service/control/progress_reporter.h"
 #include "server/service/control/report_board.h"
 #include "server/service/control/restart.h"
@@ -175,6 +176,7 @@ struct Server::Parts {
   std::unique_ptr<PurgeService> purges;
   std::unique_ptr<MetricsHttp> metrics_http;
   std::unique_ptr<StartupReporter> startup_reporter;
+  std::unique_ptr<LoadingReporter> loading_reporter;
   std::unique_ptr<ShmLanes> shm;
   std::unique_ptr<DataServer> data_server;
   std::unique_ptr<CoordinatorLink> link;
@@ -252,6 +254,8 @@ void Server::Parts::ReportStartup() {
   listening.tls = options.tls;
   startup_reporter = std::make_unique<StartupReporter>(storage.progress(),
                                                        std::move(listening));
+  loading_reporter = std::make_unique<LoadingReporter>(
+      storage.progress(), options.coordinators, options.tls);
 }
 
 // A starting server must list them all, because UNIMPLEMENTED is a final error.
@@ -611,6 +615,7 @@ absl::Status Server::Stop() {
     parts->stopping = true;
   }
   parts->startup_reporter.reset();
+  parts->loading_reporter.reset();
   parts->quota_pacer.Stop();
   parts->pacer.Stop();
   if (parts->data_server != nullptr) parts->data_server->SetServing(false);

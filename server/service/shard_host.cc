@@ -7,13 +7,10 @@
 #include "absl/cleanup/cleanup.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/fault_point.h"
-#include "common/base/in_parallel.h"
 #include "common/base/log.h"
-#include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/base/together.h"
 #include "paramo/v1/cluster.pb.h"
-#include "paramo/v1/shard_state.pb.h"
 #include "server/service/run_on.h"
 #include "server/service/ticks/shard_turns.h"
 
@@ -25,12 +22,6 @@ namespace {
 constexpr size_t kSmallRoundRows = 64;
 
 constexpr absl::Duration kDropAgainAfter = absl::Seconds(10);
-
-bool IsTakenOver(const ShardConfig& config, const ReplicaId& self) {
-  return !config.in_sync.empty() &&
-         std::ranges::count(config.in_sync, self.server, &ReplicaId::server) ==
-             0;
-}
 
 bool NamesServer(const ShardConfig& config, uint32_t server) {
   return std::ranges::count(config.in_sync, server, &ReplicaId::server) > 0 ||
@@ -52,8 +43,8 @@ ShardHost::ShardHost(RowStore& rows, std::vector<StoredShard> stored,
                      MetaStore& meta, const Clock& clock,
                      ShardCounters& counters, std::function<void()> on_in_force)
     : rows_(rows),
-      stored_(std::move(stored)),
       meta_(meta),
+      startup_(std::move(stored), meta, clock),
       clock_(clock),
       counters_(counters),
       on_in_force_(std::move(on_in_force)) {
@@ -84,7 +75,7 @@ absl::Status ShardHost::Apply(std::shared_ptr<const ClusterView> view,
   }
   watch_.NoteApplyStep();
   const absl::Cleanup applied = [this] { watch_.NoteApplyStep(); };
-  startup_damage_.Settle(*view, self);
+  startup_.damage().Settle(*view, self);
   NotePeers(*view->state);
   session_lease_ms_.store(absl::ToInt64Milliseconds(view->session_lease),
                           std::memory_order_relaxed);
@@ -96,12 +87,8 @@ absl::Status ShardHost::Apply(std::shared_ptr<const ClusterView> view,
       std::memory_order_relaxed);
   for (Shard* shard : shards()) {
     const ShardConfig& config = view->shards[shard->id()].config;
-    if (std::ranges::count(config.in_sync, self) > 0) {
-      lost_.erase(shard->id());  // an operator has restarted it here
-    }
     if (NamesServer(config, self.server)) used_.Add(shard);
-    const bool wipes =
-        IsTakenOver(config, self) && lost_.erase(shard->id()) > 0;
+    const bool wipes = startup_.SettleLost(shard->id(), config, self);
     RunOn(*shard, [&] {
       if (wipes) shard->OnVoid();
       shard->ApplyView(view);
@@ -113,8 +100,7 @@ absl::Status ShardHost::Apply(std::shared_ptr<const ClusterView> view,
     has_new_view_ = true;
     wake_.NotifyAll();
   }
-  MutexLock lock(last_state_mu_);
-  return NoteVanishedTables(std::move(view));
+  return stored_view_.Store(std::move(view));
 }
 
 void ShardHost::NotePeers(const v1::ClusterState& state) {
@@ -156,21 +142,20 @@ absl::Status ShardHost::MakeShards(const ClusterView& view,
     shards.push_back(std::make_unique<Shard>(options));
     pointers.push_back(shards.back().get());
   }
-  PARAMO_RETURN_IF_ERROR(FindVoid(view, self));
-  PARAMO_RETURN_IF_ERROR(LoadAll(shards));
+  PARAMO_RETURN_IF_ERROR(startup_.Load(shards, view, self, *log_));
   std::vector<Shard*> with_data = pointers;
   std::erase_if(with_data, [this](Shard* shard) {
-    return !lost_.contains(shard->id()) && IsUnused(*shard);
+    return !startup_.IsLost(shard->id()) && IsUnused(*shard);
   });
   schedule_.emplace(shards.size());
   watch_.SetShardCount(shards.size());
   copy_sizes_.SetShardCount(shards.size());
   log_->Start(pointers);
-  PARAMO_RETURN_IF_ERROR(MakeAnew());
+  PARAMO_RETURN_IF_ERROR(startup_.WipeVoid(*io_));
   io_->Start(pointers);
-  replayer_->Start(shards.size(), AvailableCpus());
+  startup_.StartReplay(shards.size());
   hint_writer_ = std::make_unique<CommitHintWriter>(
-      meta_, log_->log(), pointers, used_, noted_);
+      meta_, log_->log(), pointers, used_, startup_.noted());
   leftovers_ = std::make_unique<LeftoverCopies>(used_, confirmation_,
                                                 self.server, clock_);
   shards_ = std::move(shards);
@@ -181,166 +166,6 @@ absl::Status ShardHost::MakeShards(const ClusterView& view,
   return absl::OkStatus();
 }
 
-// ---- Loading ----------------------------------------------------------------
-
-// Replicas that stopped in an earlier run, or whose rows are lost. They begin
-// empty once another replica has taken over. Until then their log is kept: the
-// others may be lost too, and the rows may be put back.
-absl::Status ShardHost::FindVoid(const ClusterView& view,
-                                 const ReplicaId& self) {
-  for (ShardId shard = 0; shard < view.shards.size(); ++shard) {
-    PARAMO_ASSIGN_OR_RETURN(const ReplicaIo::Ending ending,
-                            ReplicaIo::HowEnded(meta_, shard));
-    if (ending == ReplicaIo::Ending::kNone) continue;
-    const ShardConfig& config = view.shards[shard].config;
-    const bool lost = ending == ReplicaIo::Ending::kRowsLost;
-    if (IsTakenOver(config, self)) {
-      if (ending != ReplicaIo::Ending::kLeftover) {
-        LogInfo("shard %d %s on this server; it begins empty", shard,
-                lost ? "was lost" : "had stopped");
-      }
-      anew_.insert(shard);
-    } else if (lost) {
-      lost_.insert(shard);
-      if (config.in_sync.size() != 1) continue;
-      LogError(
-          "shard %d is not served: its rows here are lost, and no other "
-          "replica is in sync. Stop this server and put its data directory "
-          "back from a copy, or start the server of a backup that lagged; when "
-          "neither is left, `paramo shard unsafe-promote %d --empty` begins it "
-          "without any data",
-          shard, shard);
-    }
-  }
-  return absl::OkStatus();
-}
-
-absl::Status ShardHost::MakeAnew() {
-  for (const ShardId shard : anew_) {
-    PARAMO_RETURN_IF_ERROR(io_->WipeNow(shard));
-  }
-  return absl::OkStatus();
-}
-
-// All shards, several at a time: what the store had, then the log behind it.
-absl::Status ShardHost::LoadAll(
-    const std::vector<std::unique_ptr<Shard>>& shards) {
-  const absl::Duration begin = clock_.Now();
-  stored_.resize(shards.size());
-  std::unique_ptr<LogRecovery> recovery = log_->TakeRecovery();
-  PARAMO_ASSIGN_OR_RETURN(std::vector<Shard::Stored> logs,
-                          PrepareReplay(shards, *recovery));
-  for (absl::Status& outcome : InParallel(shards.size(), [&](size_t i) {
-         return Load(*shards[i], std::move(stored_[i]), *recovery,
-                     std::move(logs[i]));
-       })) {
-    PARAMO_RETURN_IF_ERROR(std::move(outcome));
-  }
-  stored_.clear();
-  // One example is enough: a lost segment damages every shard in the same way.
-  for (const ShardId id : recovery->shards()) {
-    const absl::Status& damage = recovery->Shard(id).damage;
-    if (damage.ok()) continue;
-    LogError("%s", ToString(damage));
-    break;
-  }
-  if (recovery->records() > 0) {
-    LogInfo("read the log: %d records, %d bytes, in %s", recovery->records(),
-            recovery->bytes(), absl::FormatDuration(clock_.Now() - begin));
-  }
-  return absl::OkStatus();
-}
-
-// Creates the replayer. Returns the fields of Shard::Stored that concern the
-// log's records, by shard.
-absl::StatusOr<std::vector<Shard::Stored>> ShardHost::PrepareReplay(
-    const std::vector<std::unique_ptr<Shard>>& shards,
-    const LogRecovery& recovery) {
-  std::set<ShardId> skipped = anew_;
-  skipped.insert(lost_.begin(), lost_.end());
-  const std::vector<const v1::ShardState*> states = StoredStates();
-  PARAMO_ASSIGN_OR_RETURN(const CommitHints hints, LoadCommitHints(meta_));
-  PARAMO_ASSIGN_OR_RETURN(CommitHints notes, LoadIncompleteNotes(meta_));
-  PARAMO_ASSIGN_OR_RETURN(const std::set<ShardId> incomplete,
-                          FindIncompleteShards(recovery, states));
-  PARAMO_ASSIGN_OR_RETURN(
-      std::vector<ShardReplayPlan> plans,
-      PlanReplay(recovery, states, hints, skipped, *progress_));
-  replayer_ = std::make_unique<LogReplayer>(
-      *progress_, [this](const absl::Status& why) { log_->OnLogFailed(why); });
-  std::vector<Shard::Stored> logs(shards.size());
-  CommitHints new_notes;
-  for (ShardId id = 0; id < shards.size(); ++id) {
-    ShardReplayPlan& plan = plans[id];
-    if (plan.streams() && incomplete.contains(id)) {
-      notes[id] = new_notes[id] = plan.committed;
-    }
-    if (notes.contains(id)) {
-      noted_.insert(id);
-      logs[id].incomplete =
-          !skipped.contains(id) && plan.stored_lsn <= notes[id].lsn;
-    }
-    if (plan.streams()) {
-      logs[id].replay = replayer_->Add(*shards[id], std::move(plan));
-    } else {
-      logs[id].log = std::move(plan.tail);
-    }
-  }
-  PARAMO_RETURN_IF_ERROR(SaveIncompleteNotes(meta_, new_notes));
-  replayer_->Open(recovery);
-  return logs;
-}
-
-absl::Status ShardHost::Load(Shard& shard, StoredShard read,
-                             const LogRecovery& recovery,
-                             Shard::Stored stored) const {
-  const bool anew = anew_.contains(shard.id());
-  const bool lost = lost_.contains(shard.id());
-  if (anew || lost) read = {};
-  const absl::Status damage =
-      anew || lost ? absl::OkStatus() : recovery.DamageOf(shard.id());
-  const LogShardRecords& records = recovery.Shard(shard.id());
-  stored.rows_lost = lost;
-  stored.log_damaged = lost || !damage.ok();
-  if (!anew && !lost) {
-    const bool untrusted =
-        startup_damage_.Has(StartupDamage::Kind::kRows, shard.id());
-    stored.incomplete |= untrusted;
-    // The log may not continue from the rows.
-    stored.log_damaged |=
-        !stored.replay &&
-        (untrusted ||
-         startup_damage_.Has(StartupDamage::Kind::kLog, shard.id()));
-  }
-  stored.state = read.state.get();
-  stored.tables = std::move(read.tables);
-  PARAMO_ASSIGN_OR_RETURN(stored.promise,
-                          ReplicaIo::LoadPromise(meta_, shard.id()));
-  const Lsn lsn = read.state ? read.state->lsn() : 0;
-  // A log that ends below what is stored cannot be appended to either.
-  if (records.last_lsn < (stored.log.empty() ? lsn : stored.log.back().lsn())) {
-    stored.log_damaged = true;
-  }
-  absl::Status loaded;
-  RunOn(shard, [&] { loaded = shard.Restore(std::move(stored)); });
-  return Annotate(loaded, absl::StrCat("loading shard ", shard.id()));
-}
-
-std::vector<const v1::ShardState*> ShardHost::StoredStates() const {
-  std::vector<const v1::ShardState*> states;
-  states.reserve(stored_.size());
-  for (const StoredShard& shard : stored_) states.push_back(shard.state.get());
-  return states;
-}
-
-absl::flat_hash_map<ShardId, Lsn> ShardHost::StoredLsns() const {
-  absl::flat_hash_map<ShardId, Lsn> lsns;
-  for (ShardId shard = 0; shard < stored_.size(); ++shard) {
-    if (stored_[shard].state) lsns[shard] = stored_[shard].state->lsn();
-  }
-  return lsns;
-}
-
 Damage ShardHost::Stopped() const {
   MutexLock lock(stopped_mu_);
   if (stopped_.empty()) return {};
@@ -349,55 +174,11 @@ Damage ShardHost::Stopped() const {
           "restart the server to repair it"};
 }
 
-bool ShardHost::LogHoldsEverything() const {
-  absl::StatusOr<v1::ClusterState> last = LastClusterState(meta_);
-  if (!last.ok()) return false;
-  for (const v1::Table& table : last->tables()) {
-    if (table.spec().durability() == v1::DURABILITY_REPLICATED) return false;
-  }
-  return true;
-}
-
-bool ShardHost::IsLoggedInFull(const LogRecovery& recovery) const {
-  const auto incomplete = FindIncompleteShards(recovery, StoredStates());
-  return incomplete.ok() && incomplete->empty();
-}
-
-// ---- Tables that are no more
-// -------------------------------------------------
-
-// Those of the last state seen, also when the drop happened while this server
-// was down. What is kept of the state has them until their rows are gone.
-absl::Status ShardHost::NoteVanishedTables(
-    std::shared_ptr<const ClusterView> view) {
-  PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last, LastClusterState(meta_));
-  v1::ClusterState state = *view->state;
-  vanished_.clear();
-  for (const v1::Table& table : last.tables()) {
-    if (view->tables.contains(table.id())) continue;
-    vanished_.push_back(table.id());
-    *state.add_tables() = table;
-  }
-  std::string now = state.SerializeAsString();
-  absl::Status stored;
-  if (now != last.SerializeAsString()) stored = meta_.Put(kLastStateKey, now);
-  if (stored.ok()) stored_version_.store(view->version);
-  unstored_view_ = stored.ok() ? nullptr : std::move(view);
-  // The server keeps serving pulls on a full disk, and tries again.
-  return absl::IsResourceExhausted(stored) ? absl::OkStatus() : stored;
-}
-
 // A shard has the table until it applies the record of the drop. Pushes before
 // that one may need rows that only the store has.
 bool ShardHost::DropVanishedTables() {
-  std::vector<TableId> unused;
-  {
-    MutexLock lock(last_state_mu_);
-    if (unstored_view_ != nullptr) {
-      NoteVanishedTables(unstored_view_).IgnoreError();
-    }
-    unused = vanished_;
-  }
+  stored_view_.RetryStore();
+  const std::vector<TableId> unused = stored_view_.ListVanished();
   if (unused.empty() || clock_.Now() < drop_again_at_) return !unused.empty();
   std::set<std::pair<TableId, ShardId>> needed;
   bool learning = false;
@@ -435,16 +216,7 @@ absl::Status ShardHost::ForgetTables(const std::set<TableId>& ids) {
   for (const TableId id : ids) {
     LogInfo("table %d was temporary or was dropped; removing its rows", id);
   }
-  MutexLock lock(last_state_mu_);
-  PARAMO_ASSIGN_OR_RETURN(v1::ClusterState state, LastClusterState(meta_));
-  auto& tables = *state.mutable_tables();
-  tables.erase(std::remove_if(tables.begin(), tables.end(),
-                              [&](const v1::Table& one) {
-                                return ids.contains(one.id());
-                              }),
-               tables.end());
-  std::erase_if(vanished_, [&](TableId id) { return ids.contains(id); });
-  return meta_.Put(kLastStateKey, state.SerializeAsString());
+  return stored_view_.ForgetTables(ids);
 }
 
 void ShardHost::ForEachShard(const std::function<void(Shard&)>& read) const {
@@ -454,7 +226,7 @@ void ShardHost::ForEachShard(const std::function<void(Shard&)>& read) const {
 // A shard's version never falls, so the shards are visited only while a newer
 // state is on its way.
 uint64_t ShardHost::VersionInForce() const {
-  uint64_t version = stored_version_.load();
+  uint64_t version = stored_view_.version();
   if (version == known_in_force_.load()) return version;
   for (const Shard* shard : shards()) {
     version = std::min(version, shard->version_in_force());
@@ -465,7 +237,7 @@ uint64_t ShardHost::VersionInForce() const {
 }
 
 void ShardHost::StopBackgroundWork() {
-  if (replayer_ != nullptr) replayer_->Stop();
+  startup_.StopReplay();
   hint_writer_.reset();
   leftovers_.reset();
 }
@@ -512,7 +284,7 @@ bool ShardHost::WaitForTick() {
   MutexLock lock(mu_);
   // A client may be waiting for a new table or member to be in force.
   if (std::exchange(has_new_view_, false) ||
-      told_version_ != stored_version_.load()) {
+      told_version_ != stored_view_.version()) {
     wait = std::min(wait, TickSchedule::kHurriedPeriod);
   }
   if (!stopping_) wake_.WaitFor(mu_, wait);

@@ -1,5 +1,5 @@
-// The shards of one server: made once, filled from the store and the log,
-// brought to every new cluster state, and their deadlines kept.
+// The shards of one server: made once, brought to every new cluster state, and
+// their deadlines kept. ShardStartup fills them from the store and the log.
 #pragma once
 
 #include <atomic>
@@ -11,7 +11,6 @@
 #include <thread>
 #include <vector>
 
-#include "absl/container/flat_hash_map.h"
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "common/base/mutex.h"
@@ -20,15 +19,13 @@
 #include "server/service/control/position_reporter.h"
 #include "server/service/control/shard_watch.h"
 #include "server/service/peers/replica_port.h"
-#include "server/service/startup/log_replayer.h"
-#include "server/service/startup/replay_plan.h"
-#include "server/service/startup/startup_damage.h"
-#include "server/service/startup/startup_progress.h"
+#include "server/service/startup/shard_startup.h"
 #include "server/service/startup/stored_rows.h"
 #include "server/service/storage/commit_hints.h"
 #include "server/service/storage/copy_sizes.h"
 #include "server/service/storage/leftover_copies.h"
 #include "server/service/storage/server_log.h"
+#include "server/service/storage/stored_view.h"
 #include "server/service/ticks/tick_schedule.h"
 #include "server/service/used_shards.h"
 #include "server/shard/cluster_view.h"
@@ -66,19 +63,8 @@ class ShardHost {
     return has_unlogged_table_.load(std::memory_order_relaxed);
   }
 
-  // Reports the replay to `progress`, which outlives the host. Before the first
-  // Apply.
-  void ReportTo(StartupProgress& progress) { progress_ = &progress; }
-
-  // Per shard, the last record that the store needs no more, as of the last
-  // run. For opening the log.
-  absl::flat_hash_map<ShardId, Lsn> StoredLsns() const;
-
-  // Whether every table of the last run had its pushes at least `logged`, so
-  // that the log holds all that was acknowledged. True for a new server.
-  bool LogHoldsEverything() const;
-  // Whether it has all of every record that the store does not make up for.
-  bool IsLoggedInFull(const LogRecovery& recovery) const;
+  // The first Apply loads the shards with it.
+  ShardStartup& startup() { return startup_; }
 
   // Brings every shard to `view`; the first time it makes them, and loads
   // those that this server holds. Returns when it is in force everywhere,
@@ -109,9 +95,6 @@ class ShardHost {
   // waits.
   uint64_t VersionInForce() const;
 
-  // Load it before the first Apply.
-  StartupDamage& startup_damage() { return startup_damage_; }
-
   const CopySizes& copy_sizes() const { return copy_sizes_; }
   PositionReporter& positions() { return positions_; }
   StateConfirmation& confirmation() { return confirmation_; }
@@ -133,17 +116,6 @@ class ShardHost {
 
  private:
   absl::Status MakeShards(const ClusterView& view, const ReplicaId& self);
-  absl::Status FindVoid(const ClusterView& view, const ReplicaId& self);
-  absl::Status MakeAnew();
-  absl::Status LoadAll(const std::vector<std::unique_ptr<Shard>>& shards);
-  absl::StatusOr<std::vector<Shard::Stored>> PrepareReplay(
-      const std::vector<std::unique_ptr<Shard>>& shards,
-      const LogRecovery& recovery);
-  absl::Status Load(Shard& shard, StoredShard read, const LogRecovery& recovery,
-                    Shard::Stored stored) const;
-  std::vector<const v1::ShardState*> StoredStates() const;
-  absl::Status NoteVanishedTables(std::shared_ptr<const ClusterView> view)
-      ABSL_EXCLUSIVE_LOCKS_REQUIRED(last_state_mu_);
   absl::Status ForgetTables(const std::set<TableId>& ids);
   void NotePeers(const v1::ClusterState& state);
   void StopBackgroundWork();
@@ -154,19 +126,13 @@ class ShardHost {
   void TickShard(Shard& shard, bool waiting);
 
   RowStore& rows_;
-  std::vector<StoredShard> stored_;  // until the shards are made
   MetaStore& meta_;
-  StartupDamage startup_damage_{meta_};
-  std::set<ShardId> anew_;   // what the store and the log had of them is void
-  std::set<ShardId> lost_;   // likewise, but none has taken over yet
-  std::set<ShardId> noted_;  // have an entry in LoadIncompleteNotes
+  ShardStartup startup_;  // outlives the shards
+  StoredView stored_view_{meta_};
   UsedShards used_;
   CopySizes copy_sizes_;
   PositionReporter positions_;
   StateConfirmation confirmation_;
-  StartupProgress unreported_;
-  StartupProgress* progress_ = &unreported_;
-  std::unique_ptr<LogReplayer> replayer_;  // outlives the shards
   std::unique_ptr<CommitHintWriter> hint_writer_;
   std::unique_ptr<LeftoverCopies> leftovers_;
   ServerLog* log_ = nullptr;
@@ -189,14 +155,6 @@ class ShardHost {
   ClosedSessions closed_sessions_;
 
   absl::Duration drop_again_at_ = -absl::InfiniteDuration();  // after a failure
-  Mutex last_state_mu_;  // of what meta_ has under kLastStateKey
-  std::vector<TableId> vanished_ ABSL_GUARDED_BY(last_state_mu_);
-  // The newest view, while a full disk keeps it from being stored; else null.
-  std::shared_ptr<const ClusterView> unstored_view_
-      ABSL_GUARDED_BY(last_state_mu_);
-  // The coordinator refuses a restarted server that lacks a version which it
-  // has reported as in force. Sequentially consistent.
-  std::atomic<uint64_t> stored_version_{0};
   // An earlier result of VersionInForce. Sequentially consistent.
   mutable std::atomic<uint64_t> known_in_force_{0};
 

@@ -291,6 +291,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   bool HasChecksum() override;
   void OnStopped(const absl::Status& status) override;
   void OnVoid() override { checkpoints_.RequestWipe(); }
+  void OnJudged(const ReturnCase& judged) override;
   void OnReplayed() override;
   Lsn NewestChange() override { return state_.tables().newest_stored(); }
 

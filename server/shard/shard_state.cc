@@ -4,8 +4,10 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
+#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/routing/lineage.h"
+#include "common/routing/returning_copy.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/shard/shard.h"
 
@@ -181,6 +183,11 @@ bool Shard::CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn) {
   if (replica_->last() == 0 && !checkpoints_.rows_lost()) return true;
   OnVoid();
   return false;
+}
+
+void Shard::OnJudged(const ReturnCase& judged) {
+  LogInfo("shard %d: the copy on this server %s", options_.id,
+          DescribeReturn(judged));
 }
 
 void Shard::DeleteLeftover(Epoch epoch) {

@@ -25,7 +25,7 @@ bool IsWaitOver(const ClusterFacts& facts, uint32_t server, ShardId shard) {
 
 // The coordinator may have been restarted with shorter graces.
 void Graces::Load(uint32_t server, Grace grace) {
-  grace.left = std::min(grace.left, grace.failures > 0 ? crash_ : restart_);
+  grace.left = std::min(grace.left, BudgetOf(grace));
   entries_[server].grace = std::move(grace);
 }
 
@@ -33,7 +33,11 @@ std::optional<Grace> Graces::Save(uint32_t server) const {
   const auto found = entries_.find(server);
   if (found == entries_.end()) return std::nullopt;
   Grace grace = found->second.grace;
-  const absl::Duration whole = grace.failures > 0 ? crash_ : restart_;
+  const absl::Duration whole = BudgetOf(grace);
+  // Otherwise each refill would publish two cluster states.
+  if (!found->second.loaders.empty() && whole > absl::ZeroDuration()) {
+    grace.left = std::min(grace.left, whole - absl::Nanoseconds(1));
+  }
   grace.left = absl::Floor(
       grace.left, std::max(whole / kGraceSteps, absl::Milliseconds(100)));
   return grace;
@@ -55,6 +59,7 @@ void Graces::OnStopping(uint32_t server, const std::set<ShardId>& shards,
   if (is_behind || only_learns) return;
   grace.left = restart_;
   grace.failures = 0;
+  entries_[server].loaders.clear();
 }
 
 void Graces::OnDown(uint32_t server, const ClusterFacts& facts,
@@ -79,6 +84,17 @@ void Graces::OnDropped(uint32_t server, ShardId shard,
   }
   entry.well_for = absl::ZeroDuration();
   entry.grace.shards.insert(shard);
+}
+
+bool Graces::OnLoading(uint32_t server, uint64_t process) {
+  if (!IsAwaited(server)) return false;
+  Entry& entry = entries_.at(server);
+  if (BudgetOf(entry.grace) == absl::ZeroDuration()) return false;
+  const bool is_new = !entry.loaders.contains(process);
+  if (is_new && entry.loaders.size() >= kLoadsMax) return false;
+  entry.loaders.insert(process);
+  entry.grace.left = std::max(entry.grace.left, BudgetOf(entry.grace));
+  return is_new;
 }
 
 void Graces::Tick(const ClusterFacts& facts, bool is_paused,

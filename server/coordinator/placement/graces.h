@@ -2,6 +2,7 @@
 // elsewhere (docs/internals/placement.md).
 #pragma once
 
+#include <cstddef>
 #include <cstdint>
 #include <map>
 #include <optional>
@@ -28,8 +29,13 @@ struct Grace {
 //   2. An election can shorten a grace, and never lengthens it.
 //   3. A stop gets a new budget only if no shard still waits for the server,
 //      and makes no shard wait for a mere learner.
+//   4. Progress in loading refills a budget, but only for the first kLoadsMax
+//      processes that share it. A server that always dies while loading is
+//      therefore replaced. A new coordinator counts the processes anew.
 class Graces {
  public:
+  static constexpr size_t kLoadsMax = 3;
+
   Graces(absl::Duration restart, absl::Duration crash)
       : restart_(restart), crash_(crash) {}
 
@@ -45,6 +51,9 @@ class Graces {
   void OnDown(uint32_t server, const ClusterFacts& facts, absl::Duration now);
   // The shard has gone on without the server, which did not keep up.
   void OnDropped(uint32_t server, ShardId shard, const ClusterFacts& facts);
+  // A `process` of the server has read more of its store. Returns true the
+  // first time that this process refills a budget.
+  bool OnLoading(uint32_t server, uint64_t process);
   // No time passes while `is_paused`, as during a restart of the cluster.
   void Tick(const ClusterFacts& facts, bool is_paused, absl::Duration now);
 
@@ -59,7 +68,12 @@ class Graces {
     Grace grace;
     absl::Duration well_for;
     std::optional<absl::Duration> counted_at;
+    std::set<uint64_t> loaders;  // the processes that may refill the budget
   };
+
+  absl::Duration BudgetOf(const Grace& grace) const {
+    return grace.failures > 0 ? crash_ : restart_;
+  }
 
   absl::Duration restart_;
   absl::Duration crash_;

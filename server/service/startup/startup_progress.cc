@@ -8,6 +8,11 @@
 
 namespace paramo {
 
+void StartupProgress::SetOwner(const Owner& owner) {
+  MutexLock lock(mu_);
+  owner_ = owner;
+}
+
 void StartupProgress::Set(absl::string_view phase, uint64_t done_bytes,
                           uint64_t total_bytes, absl::string_view detail) {
   std::string text(phase);
@@ -22,6 +27,7 @@ void StartupProgress::Set(absl::string_view phase, uint64_t done_bytes,
   if (!detail.empty()) absl::StrAppend(&text, ", ", detail);
   MutexLock lock(mu_);
   text_ = std::move(text);
+  ++steps_;
 }
 
 void StartupProgress::Clear() {
@@ -38,6 +44,16 @@ std::string StartupProgress::Refusal() const {
   const std::string text = Text();
   return text.empty() ? "the server is starting; try again"
                       : absl::StrCat("the server is starting: ", text);
+}
+
+StartupProgress::Owner StartupProgress::owner() const {
+  MutexLock lock(mu_);
+  return owner_;
+}
+
+uint64_t StartupProgress::steps() const {
+  MutexLock lock(mu_);
+  return steps_;
 }
 
 }  // namespace paramo

@@ -9,6 +9,7 @@
 #include "absl/container/flat_hash_set.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "common/base/fault_point.h"
 #include "common/base/in_parallel.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
@@ -38,6 +39,7 @@ class Meter {
     Add(0);
   }
   void Add(uint64_t bytes) {
+    FaultPoint("server.load.step");
     progress_.Set(phase_, std::min<uint64_t>(done_ += bytes, total_), total_);
   }
 
@@ -48,7 +50,8 @@ class Meter {
   std::atomic<uint64_t> done_{0};
 };
 
-constexpr uint64_t kReportedBytes = uint64_t{16} << 20;
+// Even a slow disk shows progress well within a grace.
+constexpr uint64_t kReportedBytes = uint64_t{1} << 20;
 constexpr size_t kCopyBatchBytes = size_t{16} << 20;
 
 absl::Status ReadState(const RowStore& rows, ShardId id, StoredShard& stored) {
@@ -86,7 +89,7 @@ absl::Status LoadTable(RowStore& rows, TableShard& table, uint32_t shard_count,
                           [&](absl::string_view record, uint64_t sequence) {
                             bytes += record.size();
                             if (bytes >= kReportedBytes) {
-                              unreported -= bytes;
+                              unreported -= std::min(bytes, unreported);
                               meter.Add(std::exchange(bytes, 0));
                             }
                             return restore(record, sequence);

@@ -80,6 +80,7 @@ absl::Status ServerStorage::Open() {
           options_.memory_limit >> 20, row_memory_.planned() >> 20,
           options_.threads);
   PARAMO_RETURN_IF_ERROR(OpenDataDir());
+  progress_.SetOwner({data_dir_->cluster_id(), data_dir_->server_id()});
   // A server that has joined a cluster has had both stores before.
   const bool fresh = data_dir_->cluster_id() == 0;
   PARAMO_ASSIGN_OR_RETURN(meta_, OpenStoredMeta(options_.data_dir, fresh));
@@ -111,7 +112,7 @@ absl::Status ServerStorage::Open() {
   shards_ = std::make_unique<ShardHost>(*rows_, std::move(stored.shards),
                                         *meta_, context_.clock,
                                         context_.counters, context_.beat_now);
-  shards_->ReportTo(progress_);
+  shards_->startup().ReportTo(progress_);
   StartWriteBehind();
   // A new server has no identity to put into its log yet.
   if (fresh) return absl::OkStatus();
@@ -290,7 +291,7 @@ absl::Status ServerStorage::OpenLog() {
   opening.on_out_of_space = [this] { ReportOutOfSpace(); };
   opening.buffer_bytes = options_.log_buffer_bytes;
   opening.kept_bytes = MappedLogBytes(options_);
-  opening.released = shards_->StoredLsns();
+  opening.released = shards_->startup().StoredLsns();
   opening.on_progress = [this](uint64_t checked, uint64_t total) {
     progress_.Set("checking the log", checked, total);
   };
@@ -347,7 +348,7 @@ absl::Status ServerStorage::NoteLogDamage(const LogRecovery& recovery,
   }
   PARAMO_RETURN_IF_ERROR(
       StartupDamage::Note(*meta_, StartupDamage::Kind::kLog, found));
-  return shards_->startup_damage().Load();
+  return shards_->startup().damage().Load();
 }
 
 absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
@@ -355,26 +356,26 @@ absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
   for (const std::string& corruption : recovery.corruptions()) {
     LogError("log: %s", corruption);
   }
-  const Damage damaged = shards_->startup_damage().Get();
+  const Damage damaged = shards_->startup().damage().Get();
   if (!damaged.shards.empty()) {
     LogError("the data directory %s is incomplete: %s", options_.data_dir,
              damaged.cause);
   }
   PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last,
                           LastClusterState(*meta_));
-  const StartVerdict verdict =
-      JudgeStart({.incarnation = data_dir_->incarnation(),
-                  .continues = data_dir_->continues(),
-                  .former = data_dir_->former(),
-                  .stopped_cleanly = data_dir_->last_stop_was_clean(),
-                  .restored = restored(),
-                  .kept_unsynced_writes = data_dir_->same_boot(),
-                  .lacks_payloads = !shards_->IsLoggedInFull(recovery),
-                  .log_is_corrupt = !recovery.corruptions().empty(),
-                  .has_damaged_shards = !damaged.shards.empty(),
-                  .has_replicated_table = !shards_->LogHoldsEverything(),
-                  .all_tables_are_synced = AllTablesAreSynced(last),
-                  .in_sync = InSyncIncarnations(last, data_dir_->server_id())});
+  const StartVerdict verdict = JudgeStart(
+      {.incarnation = data_dir_->incarnation(),
+       .continues = data_dir_->continues(),
+       .former = data_dir_->former(),
+       .stopped_cleanly = data_dir_->last_stop_was_clean(),
+       .restored = restored(),
+       .kept_unsynced_writes = data_dir_->same_boot(),
+       .lacks_payloads = !shards_->startup().IsLoggedInFull(recovery),
+       .log_is_corrupt = !recovery.corruptions().empty(),
+       .has_damaged_shards = !damaged.shards.empty(),
+       .has_replicated_table = !shards_->startup().LogHoldsEverything(),
+       .all_tables_are_synced = AllTablesAreSynced(last),
+       .in_sync = InSyncIncarnations(last, data_dir_->server_id())});
   if (verdict.keeps_incarnation) return data_dir_->KeepIncarnation();
   LogWarning("%s", verdict.warning);
   continues_ = verdict.continues;
@@ -409,7 +410,7 @@ uint64_t ServerStorage::MeasureCapacity() const {
 }
 
 Damage ServerStorage::damage() {
-  Damage all = shards_->startup_damage().Get();
+  Damage all = shards_->startup().damage().Get();
   all.Add(row_damage_->Poll());
   all.Add(shards_->Stopped());
   return all;

@@ -6,7 +6,7 @@ endforeach()
 paramo_test(server_coordinator
   SOURCES awake_time_test.cc balance_test.cc barrier_test.cc catalogue_test.cc core_jobs_test.cc
           core_test.cc data_shards_test.cc duplicates_test.cc election_test.cc embedded_kv_test.cc
-          fenced_store_test.cc handover_turns_test.cc job_test.cc
+          fenced_store_test.cc graces_test.cc handover_turns_test.cc job_test.cc
           jobs_test.cc leader_loop_test.cc liveness_test.cc loop_test.cc membership_test.cc
           placement_test.cc recovery_test.cc replica_sets_move_test.cc
           replica_sets_promote_test.cc replica_sets_test.cc state_store_test.cc

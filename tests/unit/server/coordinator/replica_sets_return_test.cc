@@ -75,6 +75,15 @@ class ReplicaReturnTest : public ReplicaSetsTest {
     return causes;
   }
 
+  std::vector<std::string> TakeVerdicts() {
+    std::vector<std::string> lines;
+    for (const auto& [key, shards] : sets_->TakeJudged()) {
+      lines.push_back(std::to_string(key.first) + " " +
+                      DescribeReturn(*key.second));
+    }
+    return lines;
+  }
+
   std::unique_ptr<ReplicaSets> sets_;
 };
 
@@ -92,6 +101,26 @@ TEST_F(ReplicaReturnTest, Rule3_18_AnOutdatedReplicaWaitsForABetterOne) {
   EXPECT_THAT(set().in_sync, ElementsAre(Life(2)));
   EXPECT_THAT(set().outdated, IsEmpty());
   EXPECT_THAT(TakeCauses(), IsEmpty());
+}
+
+TEST_F(ReplicaReturnTest, TheCaseOfEachVerdictIsNamedOnce) {
+  Create(2);
+  RestartPrimary();
+  sets_->ServerDown(Life(2), now_);
+  AnswerAfterRestart(1, 39);
+  EXPECT_THAT(TakeVerdicts(), ElementsAre("1 may not lead (case outdated)"));
+  Up(*sets_, 2);
+  AnswerAfterRestart(1, 39);
+  EXPECT_THAT(TakeVerdicts(), IsEmpty());
+  AnswerAfterRestart(2, 40, Files::kFinal);
+  EXPECT_THAT(TakeVerdicts(),
+              ::testing::Contains("2 may lead (case final_files)"));
+  sets_->Tick(now_);
+  EXPECT_THAT(TakeVerdicts(), IsEmpty());
+  ReportConflict(1);
+  EXPECT_THAT(TakeVerdicts(),
+              ElementsAre("1 is kept until an operator chooses a copy "
+                          "(case conflicting)"));
 }
 
 TEST_F(ReplicaReturnTest, Rule3_18_ARestartedReplicaWaitsForASlowPeer) {

@@ -95,7 +95,7 @@ class LogReplayTest : public ::testing::Test, private LogListener {
                                         clock_, counters_, [] {});
     host_->SetWorld(*log_, {&log_->log(), &links_, io_.get(), &reports_},
                     round_memory_);
-    host_->ReportTo(progress_);
+    host_->startup().ReportTo(progress_);
     if (primary == kMe) {
       ApplyAndWait(ViewWith(primary, /*fencing=*/true),
                    [this] { return IsFenced(); });

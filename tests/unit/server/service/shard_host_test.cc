@@ -6,6 +6,7 @@
 
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
+#include "tests/kit/failing_file.h"
 #include "tests/kit/wait.h"
 #include "tests/unit/server/store/store_test_util.h"
 
@@ -103,6 +104,24 @@ TEST_F(ShardHostTest, RefusesAStateWithAnotherNumberOfShards) {
   EXPECT_TRUE(log_.Stop().ok());
 }
 
+// The coordinator would refuse the restarted server as an older copy.
+TEST_F(ShardHostTest, AStateWhoseSyncIsUnconfirmedIsNeverReported) {
+  const auto make_view = [](uint64_t version) {
+    auto state = std::make_shared<v1::ClusterState>();
+    state->set_version(version);
+    auto view = std::make_shared<ClusterView>(*View(1));
+    view->version = version;
+    view->state = state;
+    return view;
+  };
+  StoredView stored(*meta_);
+  ASSERT_TRUE(stored.Store(make_view(4)).ok());
+  ASSERT_TRUE(FailWritesTo(dir_.path() + "/marks/meta", WriteFailure::kBroken));
+  EXPECT_FALSE(stored.Store(make_view(5)).ok());
+  stored.RetryStore();
+  EXPECT_EQ(stored.version(), 4u);
+}
+
 TEST_F(ShardHostTest, TicksOnlyTheShardsThatThisServerHolds) {
   host_.SetWorld(log_, {&log_.log(), &links_, &io_, &reports_}, round_memory_);
   auto view = std::make_shared<ClusterView>(*View(2));
@@ -154,11 +173,11 @@ TEST_F(ShardHostTest, RowsThatTheLogLacksAreStoredWithAState) {
   std::vector<StoredShard> stored(1);
   stored[0].state = state;
   ShardHost host(*rows_, std::move(stored), *meta_, clock_, counters_, [] {});
-  EXPECT_FALSE(host.IsLoggedInFull(log.recovery()));
+  EXPECT_FALSE(host.startup().IsLoggedInFull(log.recovery()));
   state->add_tail(
       std::string(reinterpret_cast<const char*>(&header), sizeof(header)) +
       payload);
-  EXPECT_TRUE(host.IsLoggedInFull(log.recovery()));
+  EXPECT_TRUE(host.startup().IsLoggedInFull(log.recovery()));
 
   host.SetWorld(log, {&log.log(), &links_, &io_, &reports_}, round_memory_);
   ASSERT_TRUE(host.Apply(ViewOfOthers(), kSelf).ok());
