@@ -80,8 +80,9 @@ absl::Status Duplicates::Check(const v1::ClusterState& state,
   if (!heard_at.has_value()) return absl::OkStatus();
   const std::string alive =
       absl::StrCat("server ", id, " is alive at ", holder->address());
-  const absl::Duration overlap = *heard_at - NoteClaim(request, now);
-  if (is_older ? overlap <= absl::ZeroDuration() : overlap < kOverlapTime) {
+  const std::optional<absl::Duration> overlap =
+      NoteClaim(request, *heard_at, now);
+  if (!overlap.has_value() || (!is_older && *overlap < kOverlapTime)) {
     return absl::AlreadyExistsError(absl::StrCat(
         alive, "; the process at ", address, " waits for it to fall silent"));
   }
@@ -161,17 +162,23 @@ bool Duplicates::WasRefused(const v1::ClusterState& state,
           !DescendsFrom(state, StampOf(seen)));
 }
 
-absl::Duration Duplicates::NoteClaim(const v1::RegisterServerRequest& request,
-                                     absl::Duration now) {
+std::optional<absl::Duration> Duplicates::NoteClaim(
+    const v1::RegisterServerRequest& request, absl::Duration holder_heard_at,
+    absl::Duration now) {
   std::erase_if(claims_, [&](const auto& claim) {
     return now - claim.second.renewed_at > kClaimTime;
   });
   const Process process = {request.server_id(), request.incarnation(),
                            request.address()};
-  if (claims_.size() >= kEntriesMax && !claims_.contains(process)) return now;
-  Claim& claim = claims_.try_emplace(process, Claim{now, now}).first->second;
+  if (claims_.size() >= kEntriesMax && !claims_.contains(process)) {
+    return std::nullopt;
+  }
+  Claim& claim =
+      claims_.try_emplace(process, Claim{now, now, std::nullopt}).first->second;
   claim.renewed_at = now;
-  return claim.arrived_at;
+  if (holder_heard_at <= claim.arrived_at) return std::nullopt;
+  if (!claim.holder_heard_at) claim.holder_heard_at = holder_heard_at;
+  return holder_heard_at - *claim.holder_heard_at;
 }
 
 absl::Status Duplicates::Refuse(const v1::RegisterServerRequest& request,

@@ -5,6 +5,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <string>
 #include <tuple>
 
@@ -34,7 +35,8 @@ class Server;
 // Owned by the core and used on its thread. `state` is the coordinator's own.
 class Duplicates {
  public:
-  // A heartbeat of a crashed process is assumed to arrive within this time.
+  // The last heartbeats of a crashed process may be handled late, but together.
+  // A holder is alive if those that follow a claim span this time.
   static constexpr absl::Duration kOverlapTime = absl::Seconds(1);
   // A refused server exits, so its attempt has to stay visible for a while.
   static constexpr absl::Duration kLinger = absl::Seconds(30);
@@ -79,6 +81,8 @@ class Duplicates {
   struct Claim {
     absl::Duration arrived_at;
     absl::Duration renewed_at;
+    // Of the first heartbeat of the holder that was seen after the arrival.
+    std::optional<absl::Duration> holder_heard_at;
   };
 
   struct Refusal {
@@ -95,9 +99,11 @@ class Duplicates {
                          const v1::ClusterState& seen) const;
   bool WasRefused(const v1::ClusterState& state,
                   const v1::RegisterServerRequest& request) const;
-  // Returns when the process began to claim its id.
-  absl::Duration NoteClaim(const v1::RegisterServerRequest& request,
-                           absl::Duration now);
+  // Returns the time that the holder's heartbeats have spanned since the
+  // process began to claim its id, or nothing if there was none.
+  std::optional<absl::Duration> NoteClaim(
+      const v1::RegisterServerRequest& request, absl::Duration holder_heard_at,
+      absl::Duration now);
   absl::Status Refuse(const v1::RegisterServerRequest& request,
                       absl::string_view message, absl::Duration now);
 

@@ -52,16 +52,13 @@ constexpr size_t kDamageTextBytes = 400;
 
 constexpr size_t kNoCoordinator = ~size_t{0};
 
-// Whether registering again may help.
+// Whether registering again may help. The coordinator ends the wait for a taken
+// id, by admitting this process or by refusing it as a duplicate.
 bool IsPassing(const absl::Status& status) {
   return absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status) ||
          absl::IsAborted(status) || absl::IsResourceExhausted(status) ||
          absl::IsAlreadyExists(status);
 }
-
-// Ends an unlimited wait if another process keeps this server's id. That
-// process is then alive, and this one runs on a copy of its directory.
-constexpr absl::Duration kTakenIdWait = absl::Seconds(30);
 
 void LogRegistrationWait(const std::vector<std::string>& coordinators,
                          const absl::Status& cause, absl::Duration left) {
@@ -195,7 +192,6 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     request.set_name(options_.name);
     request.set_zone(options_.zone);
     request.set_host_id(options_.host_id);
-    request.set_host_id(options_.host_id);
     request.set_restored(options_.restored);
     request.set_capacity_bytes(options_.capacity_bytes);
     request.set_build(kBuild);
@@ -249,10 +245,6 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
       deadline = Deadline(clock_, timeout);
     }
     if (!IsPassing(status)) return Annotate(status, "registering");
-    if (timeout == absl::InfiniteDuration()) {
-      deadline = absl::IsAlreadyExists(status) ? deadline.Within(kTakenIdWait)
-                                               : Deadline(clock_, timeout);
-    }
     if (deadline.passed() && absl::IsAlreadyExists(status)) {
       return Annotate(status, "registering");
     }
@@ -350,6 +342,7 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
         timeout,
         absl::Milliseconds(last->failure_detection().failure_timeout_ms()) / 2);
   }
+  request.set_host_id(options_.host_id);
   ReportHostDate(host_, *request.mutable_date());
   const absl::Duration sent_at = clock_.Now();
   v1::HeartbeatReply reply;

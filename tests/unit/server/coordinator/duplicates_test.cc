@@ -48,6 +48,12 @@ class DuplicatesTest : public CoreTest {
     now_ += time;
     Apply(1, 11);
   }
+  // The holder keeps beating while the process at `address` waits.
+  void OutliveClaim(const std::string& address, const v1::ClusterState& seen) {
+    BeatAfter(absl::Milliseconds(50));
+    EXPECT_CODE(kAlreadyExists, Claim(address, seen));
+    BeatAfter(Duplicates::kOverlapTime);
+  }
   void StopHolder() {
     core_->ServerGone(1, 11, "stopped", now_);
     Commit();
@@ -77,7 +83,7 @@ class DuplicatesTest : public CoreTest {
 TEST_F(DuplicatesTest, ACopyIsRefusedOnceTheHolderHasOutlivedItsArrival) {
   const v1::ClusterState copy = *published_;
   EXPECT_CODE(kAlreadyExists, Claim(kCopy, copy));
-  BeatAfter(Duplicates::kOverlapTime);
+  OutliveClaim(kCopy, copy);
   const absl::Status refusal = Claim(kCopy, copy);
   EXPECT_CODE(kFailedPrecondition, refusal);
   EXPECT_THAT(refusal.message(), AllOf(HasSubstr(kOriginal), HasSubstr(kCopy)));
@@ -111,7 +117,7 @@ TEST_F(DuplicatesTest, AnOlderCopyReplacesAStoppedOriginalOnlyAsARestore) {
 TEST_F(DuplicatesTest, ARefusalBesideTheOriginalIsReportedOnlyBriefly) {
   const v1::ClusterState copy = *published_;
   EXPECT_CODE(kAlreadyExists, Claim(kCopy, copy));
-  BeatAfter(Duplicates::kOverlapTime);
+  OutliveClaim(kCopy, copy);
   EXPECT_CODE(kFailedPrecondition, Claim(kCopy, copy));
   BeatAfter(Duplicates::kLinger);
   EXPECT_EQ(core_->duplicates().CountRecent(now_), 0U);
@@ -173,6 +179,17 @@ TEST_F(DuplicatesTest, ALateHeartbeatOfACrashedProcessProvesNothing) {
   EXPECT_CODE(kOk, Claim(kElsewhere, seen));
 }
 
+TEST_F(DuplicatesTest, AHeartbeatProvesNothingHoweverLateItIsHandled) {
+  const v1::ClusterState seen = *published_;
+  EXPECT_CODE(kAlreadyExists, Claim(kElsewhere, seen));
+  BeatAfter(2 * Duplicates::kOverlapTime);
+  EXPECT_CODE(kAlreadyExists, Claim(kElsewhere, seen));
+  BeatAfter(absl::Milliseconds(1));
+  EXPECT_CODE(kAlreadyExists, Claim(kElsewhere, seen));
+  Pass(absl::Seconds(1));
+  EXPECT_CODE(kOk, Claim(kElsewhere, seen));
+}
+
 TEST_F(DuplicatesTest, AnAbandonedClaimDoesNotCountAgainstALaterRestart) {
   EXPECT_CODE(kAlreadyExists, Claim(kElsewhere, *published_));
   BeatAfter(absl::Seconds(4));
@@ -187,7 +204,7 @@ TEST_F(DuplicatesTest, ANewerStateBesideALiveHolderSuspendsNothing) {
   v1::ClusterState staging = *published_;
   staging.set_version(staging.version() + 5);
   EXPECT_CODE(kAlreadyExists, Claim(kCopy, staging));
-  BeatAfter(Duplicates::kOverlapTime);
+  OutliveClaim(kCopy, staging);
   EXPECT_CODE(kFailedPrecondition, Claim(kCopy, staging));
   StopHolder();
   EXPECT_CODE(kFailedPrecondition, Claim(kCopy, staging));
