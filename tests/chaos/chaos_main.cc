@@ -15,6 +15,7 @@
 #include "absl/strings/str_join.h"
 #include "client/cli/interrupt.h"
 #include "client/cli/local/janitor.h"
+#include "client/cli/local/process.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/config/config.h"
@@ -22,8 +23,8 @@
 #include "tests/chaos/cluster.h"
 #include "tests/chaos/faults.h"
 #include "tests/chaos/isolation.h"
-#include "tests/chaos/report.h"
 #include "tests/chaos/job_faults.h"
+#include "tests/chaos/report.h"
 #include "tests/chaos/run.h"
 #include "tests/chaos/slow_disk.h"
 
@@ -149,6 +150,7 @@ void Explain(const Summary& summary, Report& report) {
 }
 
 // The processes' logs, beside the directory that goes when the run ends.
+// Their last lines are also printed, because CI keeps only the output.
 void KeepLogs(const std::string& directory, Report& report) {
   namespace fs = std::filesystem;
   const std::string kept = directory + "-logs";
@@ -156,6 +158,8 @@ void KeepLogs(const std::string& directory, Report& report) {
   fs::create_directory(kept, error);
   for (const auto& entry : fs::directory_iterator(directory, error)) {
     if (entry.path().extension() != ".log") continue;
+    report.Text(absl::StrCat("last lines of ", entry.path().filename().string(),
+                             ":\n", cli::LogTail(entry.path(), /*lines=*/25)));
     fs::copy_file(entry, fs::path(kept) / entry.path().filename(), error);
   }
   report.Text(error ? "cannot keep the logs: " + error.message()

@@ -18,6 +18,7 @@ from support.waiting import TIMEOUT
 
 from paramo.local import binary
 
+_LAST_LINES = 25
 _BOOT_ID = "/proc/sys/kernel/random/boot_id"
 _WITH_BOOT_ID = [
     *("unshare", "--mount", "sh", "-c"),
@@ -47,10 +48,22 @@ class OperatedCluster(RecoveryCluster):
         for _ in range(servers):
             self.name_server()
 
-    def __exit__(self, *error):
+    def __exit__(self, kind, error, traceback):
         with self._ports:
             self.resume()
-            super().__exit__(*error)
+            super().__exit__(kind, error, traceback)
+        if error is not None:
+            print(self.collect_last_lines())
+
+    def collect_last_lines(self):
+        """Returns the end of each log, continued across restarts."""
+        parts = []
+        for name in [*self.coordinators, *self.zone_of]:
+            paths = [self.root / f"{name}.{end}" for end in ("earlier", "out")]
+            logs = [x.read_text(errors="replace") for x in paths if x.exists()]
+            lines = "".join(logs).splitlines()[-_LAST_LINES:]
+            parts += [f"last lines of {name}:", *lines]
+        return "\n".join(parts)
 
     @property
     def address(self):
