@@ -209,7 +209,7 @@ int Main(int argc, char** argv) {
       .Unit("HOST:PORT");
   tls::DeclareDirectory(config, options.tls);
   config.Switch("insecure-listen", options.network.insecure_listen,
-                "allow non-loopback addresses without TLS");
+                "without TLS, serve every local user and every host");
   config
       .Text("save-weights", options.weights_file,
             "write the final weights to this .npz or .safetensors file, which "

@@ -151,6 +151,7 @@ absl::StatusOr<std::unique_ptr<Gossip>> OpenPeer(GossipOptions options,
   PARAMO_ASSIGN_OR_RETURN(
       auto endpoint, link::Endpoint::Listen(
                          listen, {.credentials = tls, .group = options.name}));
+  if (!may_expose) PARAMO_RETURN_IF_ERROR(endpoint.RefuseOtherUsers());
   PARAMO_ASSIGN_OR_RETURN(
       const Address address,
       ChooseAdvertisedAddress(options.advertise, endpoint.address(), seeds));

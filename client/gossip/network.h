@@ -35,7 +35,8 @@ class Network {
     virtual void OnMessage(const std::string& peer, Message message) = 0;
     // `cause` is CANCELLED if the peer left, DEADLINE_EXCEEDED if it is silent.
     virtual void OnLost(const std::string& peer, const absl::Status& cause) = 0;
-    // `cause` is FAILED_PRECONDITION if that peer has other settings.
+    // `cause` is FAILED_PRECONDITION if that peer has other settings, and
+    // PERMISSION_DENIED if it is another user's.
     virtual void OnDialFailed(const std::string& address,
                               const absl::Status& cause) = 0;
   };

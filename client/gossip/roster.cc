@@ -60,8 +60,11 @@ absl::StatusOr<std::optional<std::string>> Roster::AwaitGroup() {
     }
     if (size >= options_.size || !seniors.empty()) return true;
     for (const std::string& seed : options_.seeds) {
-      if (!absl::IsFailedPrecondition(dial_errors_[seed])) continue;
-      refusal = Annotate(dial_errors_[seed], "seed " + seed);
+      const absl::Status& error = dial_errors_[seed];
+      if (absl::IsFailedPrecondition(error) ||
+          absl::IsPermissionDenied(error)) {
+        refusal = Annotate(error, "seed " + seed);
+      }
     }
     return !refusal.ok();
   };

@@ -1,6 +1,6 @@
 paramo_library(common/base
   SOURCES cpu.cc crash.cc daemon.cc fault_point.cc log.cc parent_watch.cc random.cc status.cc
-          progress_line.cc release.cc reserved_space.cc resources.cc signature.cc together.cc
+          private_directory.cc progress_line.cc release.cc reserved_space.cc resources.cc signature.cc together.cc
   DEPS absl::status absl::statusor absl::strings absl::str_format absl::span absl::time absl::flat_hash_map)
 
 # These two run on processors that cannot run the rest; see cpu_features.h.

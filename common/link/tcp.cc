@@ -4,9 +4,11 @@
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 #include <cerrno>
 #include <cstring>
+#include <optional>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -86,6 +88,21 @@ absl::StatusOr<Descriptor> OpenSocket(int family, const Address& address) {
   return socket;
 }
 
+// A refused link is merely closed, so the connecting side finds the cause. The
+// check also keeps this process from sending parameters to another user.
+absl::Status CheckListenerUser(const Descriptor& own_listener,
+                               const SocketAddress& remote) {
+  PARAMO_ASSIGN_OR_RETURN(const SocketOwners owners,
+                          SocketOwners::Open(own_listener.get()));
+  sockaddr_storage address = {};
+  std::memcpy(&address, &remote.storage, remote.bytes);
+  const std::optional<uid_t> user = owners.FindListener(address);
+  if (!user.has_value() || *user == ::geteuid()) return absl::OkStatus();
+  return absl::PermissionDeniedError(
+      "the peer belongs to another local user; run all peers as one user, or "
+      "give each of them --tls-dir or --insecure-listen");
+}
+
 }  // namespace
 
 std::unique_ptr<Link> AdoptSocket(Descriptor socket) {
@@ -114,10 +131,19 @@ absl::StatusOr<Endpoint> Endpoint::Listen(const std::string& address,
   return endpoint;
 }
 
+absl::Status Endpoint::RefuseOtherUsers() {
+  PARAMO_ASSIGN_OR_RETURN(
+      users_, UserCheck::Make({}, security_.credentials, socket_.get()));
+  return absl::OkStatus();
+}
+
 absl::StatusOr<std::unique_ptr<Link>> Endpoint::Accept() {
   Descriptor socket(
       ::accept4(socket_.get(), nullptr, nullptr, SOCK_NONBLOCK | SOCK_CLOEXEC));
   if (socket.valid()) {
+    if (users_.Judge(socket.get()) != UserCheck::Verdict::kAllowed) {
+      return std::unique_ptr<Link>();
+    }
     return Secure(std::make_unique<TcpLink>(std::move(socket)), security_,
                   Side::kAccepting);
   }
@@ -131,6 +157,9 @@ absl::StatusOr<std::unique_ptr<Link>> Endpoint::Connect(
     const std::string& peer) const {
   PARAMO_ASSIGN_OR_RETURN(const Address address, ParseAddress(peer));
   PARAMO_ASSIGN_OR_RETURN(SocketAddress remote, Resolve(address, family_));
+  if (!users_.allows_everyone() && IsLoopback(address)) {
+    PARAMO_RETURN_IF_ERROR(CheckListenerUser(socket_, remote));
+  }
   PARAMO_ASSIGN_OR_RETURN(Descriptor socket,
                           OpenSocket(remote.family(), address));
   if (::connect(socket.get(), remote.get(), remote.bytes) != 0 &&

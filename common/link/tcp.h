@@ -9,6 +9,7 @@
 #include "common/link/link.h"
 #include "common/link/tls_link.h"
 #include "common/transport/address.h"
+#include "common/transport/server/user_check.h"
 
 namespace paramo::link {
 
@@ -25,12 +26,18 @@ class Endpoint {
 
   const Address& address() const { return address_; }
 
+  // From now on, links without TLS connect only processes of this user. It is
+  // for protocols in which a peer presents no secret.
+  // Errors: no descriptor is free
+  absl::Status RefuseOtherUsers();
+
   // Returns null if the caller must first wait for AcceptEvent.
   absl::StatusOr<std::unique_ptr<Link>> Accept();
   pollfd AcceptEvent() const { return {socket_.get(), POLLIN, 0}; }
 
   // Blocks only to resolve the name. The link's first Write reports a failure
   // to connect.
+  // Errors: PERMISSION_DENIED  another user's peer, after RefuseOtherUsers
   absl::StatusOr<std::unique_ptr<Link>> Connect(const std::string& peer) const;
 
  private:
@@ -38,6 +45,7 @@ class Endpoint {
   int family_ = 0;
   Address address_;
   Security security_;
+  UserCheck users_;
 };
 
 }  // namespace paramo::link

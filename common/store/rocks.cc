@@ -13,6 +13,7 @@
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
+#include "common/base/private_directory.h"
 #include "common/base/status.h"
 #include "common/rocks/common_options.h"
 #include "common/rocks/out_of_space.h"
@@ -129,7 +130,7 @@ absl::Status OpenRocks(const std::string& dir,
                        const std::function<rocksdb::Status()>& open) {
   const std::string what = absl::StrCat("opening ", dir);
   std::error_code error;
-  std::filesystem::create_directories(dir, error);  // RocksDB would complain
+  CreatePrivateDirectories(dir, error);  // RocksDB would complain
   if (error) return ErrnoStatus(error.value(), what);
 
   rocksdb::Status status;

@@ -14,6 +14,7 @@
 #include "absl/strings/strip.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
+#include "common/base/private_directory.h"
 #include "common/base/status.h"
 #include "common/clock/clock.h"
 #include "common/health/latency.h"
@@ -51,7 +52,7 @@ constexpr double kLeaseMargin = 0.15;
 absl::Status MakeDataDir(const std::string& path) {
   PARAMO_RETURN_IF_ERROR(CheckStoreDirectory(path));
   std::error_code error;
-  std::filesystem::create_directories(path, error);
+  CreatePrivateDirectories(path, error);
   if (error) {
     return absl::InvalidArgumentError(
         absl::StrCat("data directory ", path, ": ", error.message()));
@@ -198,6 +199,7 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   server_options.connections.per_peer = options.connections_per_peer_max;
   server_options.metrics = &metrics;
   server_options.tls = options.tls;
+  server_options.users = options.users;
   PARAMO_ASSIGN_OR_RETURN(server, DataServer::Start(server_options));
   bound.port = server->port();
   federation_host->SetAddress(bound);
@@ -352,7 +354,7 @@ absl::StatusOr<std::string> Coordinator::Parts::ServeMetrics() {
 absl::StatusOr<std::unique_ptr<Coordinator>> Coordinator::Start(
     CoordinatorOptions options) {
   if (!options.on_failed) options.on_failed = [](const absl::Status&) {};
-  const bool may_expose = options.insecure_listen || options.tls != nullptr;
+  const bool may_expose = options.users.everyone || options.tls != nullptr;
   PARAMO_RETURN_IF_ERROR(CheckListen(options.listen, may_expose));
   PARAMO_RETURN_IF_ERROR(CheckListen(options.metrics_listen, may_expose));
   // Made first: whatever fails below, its destructor stops what has started.

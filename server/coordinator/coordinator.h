@@ -15,6 +15,7 @@
 #include "common/etcd/security.h"
 #include "common/metrics/metrics.h"
 #include "common/tls/credentials_ptr.h"
+#include "common/transport/server/allowed_users.h"
 #include "server/coordinator/placement/failure_times.h"
 #include "server/coordinator/tables/table_spec.h"
 
@@ -49,7 +50,10 @@ struct CoordinatorOptions {
   absl::Duration session_lease = absl::Hours(7 * 24);  // as in CoreOptions
   absl::Duration worker_lease = absl::Seconds(3);      // likewise
   FailureTimes times;
-  bool insecure_listen = false;  // allows addresses beyond loopback
+  AllowedUsers users;  // without TLS
+  // With TLS, these two allow plaintext to and from other hosts.
+  bool insecure_etcd = false;
+  bool insecure_dashboard = false;
   bool reflection = false;
   tls::CredentialsPtr tls;
   std::vector<std::string> snapshot_locations;  // empty: any

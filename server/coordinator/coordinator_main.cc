@@ -115,8 +115,16 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
       .Rare();
   tls::DeclareDirectory(config, options.tls);
   DeclareStoreLocations(config, options.snapshot_locations);
-  config.Switch("insecure-listen", options.insecure_listen,
-                "allow non-loopback addresses without TLS");
+  DeclareAllowedUsers(config, options.users);
+  config
+      .Switch("insecure-etcd", options.insecure_etcd,
+              "with --tls-dir, allow plaintext to etcd on other hosts")
+      .Rare();
+  config
+      .Switch("insecure-dashboard", options.insecure_dashboard,
+              "with --tls-dir, offer the dashboard to other hosts, whose "
+              "passwords then travel over plain HTTP")
+      .Rare();
   config
       .Switch("reflection", options.reflection,
               "enable gRPC reflection, for tools such as grpcurl")
@@ -137,6 +145,7 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
       .Hidden();
   config.Check([&flags]() -> absl::Status {
     PARAMO_RETURN_IF_ERROR(ParseStore(flags.store, flags.coordinator.etcd));
+    PARAMO_RETURN_IF_ERROR(CheckPlaintextBesideTls(flags.coordinator));
     if (flags.coordinator.advertise.empty()) return absl::OkStatus();
     return ParseHostPort(flags.coordinator.advertise).status();
   });

@@ -1,5 +1,6 @@
 #include "server/coordinator/preflight.h"
 
+#include <algorithm>
 #include <bit>
 #include <filesystem>
 #include <system_error>
@@ -20,7 +21,7 @@ namespace paramo {
 namespace {
 
 absl::Status PreflightAddresses(const CoordinatorOptions& options) {
-  const bool may_expose = options.insecure_listen || options.tls != nullptr;
+  const bool may_expose = options.users.everyone || options.tls != nullptr;
   PARAMO_RETURN_IF_ERROR(CheckListen(options.listen, may_expose));
   PARAMO_RETURN_IF_ERROR(CheckListen(options.metrics_listen, may_expose));
   if (!options.metrics_listen.empty()) {
@@ -37,7 +38,34 @@ absl::Status PreflightAddresses(const CoordinatorOptions& options) {
   return CheckDashboardAccess(*dashboard, options.dashboard_password_file);
 }
 
+// An address that does not parse is reported elsewhere.
+bool NamesOtherHost(const std::string& text) {
+  const absl::StatusOr<Address> address = ParseAddress(text);
+  return address.ok() && !IsLoopback(*address);
+}
+
 }  // namespace
+
+absl::Status CheckPlaintextBesideTls(const CoordinatorOptions& options) {
+  if (options.tls == nullptr) return absl::OkStatus();
+  const EtcdSecurityOptions& etcd = options.etcd_security;
+  if (!options.insecure_etcd && etcd.ca_file.empty() &&
+      etcd.cert_file.empty() &&
+      std::ranges::any_of(options.etcd, NamesOtherHost)) {
+    return absl::FailedPreconditionError(
+        "--tls-dir does not cover etcd, so the cluster's state would cross the "
+        "network in plaintext. Give --etcd-ca-file, or pass --insecure-etcd if "
+        "the network is trusted");
+  }
+  if (!options.insecure_dashboard && !options.dashboard_password_file.empty() &&
+      NamesOtherHost(options.dashboard_listen)) {
+    return absl::FailedPreconditionError(
+        "--tls-dir does not cover the dashboard, so its password would cross "
+        "the network in plaintext. Put it on 127.0.0.1 behind an HTTPS proxy, "
+        "or pass --insecure-dashboard if the network is trusted");
+  }
+  return absl::OkStatus();
+}
 
 absl::Status CheckStoreDirectory(const std::string& dir) {
   if (dir.empty()) {

@@ -21,4 +21,8 @@ absl::Status CheckStoreDirectory(const std::string& dir);
 // except for a port or a store that is in use or damaged.
 absl::Status PreflightCoordinator(const CoordinatorOptions& options);
 
+// Errors: FAILED_PRECONDITION  TLS is on, but etcd or the dashboard would use
+//                              plaintext between hosts, and no flag allows it
+absl::Status CheckPlaintextBesideTls(const CoordinatorOptions& options);
+
 }  // namespace paramo

@@ -17,6 +17,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
+#include "common/base/private_directory.h"
 #include "common/base/status.h"
 #include "server/log/disk.h"
 
@@ -211,7 +212,7 @@ class PosixLogDiskImpl final : public LogDisk {
  public:
   absl::Status MakeDirectory(const std::string& dir) override {
     std::error_code error;
-    fs::create_directories(dir, error);
+    CreatePrivateDirectories(dir, error);
     if (!error) return absl::OkStatus();
     return ErrnoStatus(error.value(), absl::StrCat("making ", dir));
   }

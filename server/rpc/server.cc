@@ -59,7 +59,8 @@ absl::StatusOr<std::unique_ptr<Server>> Server::Start(
                     int /*listener*/, int socket) mutable {
     loops[count++ % loops.size()]->mailbox().Post(Descriptor(socket));
   };
-  PARAMO_RETURN_IF_ERROR(server->acceptor_->Start(assign));
+  PARAMO_RETURN_IF_ERROR(
+      server->acceptor_->Start(options.users, options.tls, assign));
   return server;
 }
 

@@ -40,6 +40,7 @@ class Server {
     absl::Duration connection_age_max;
     // If set, every call needs a certificate and a permission.
     tls::CredentialsPtr tls;
+    AllowedUsers users = {};  // without TLS
   };
 
   // `metrics` must outlive the server.

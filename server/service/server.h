@@ -12,6 +12,7 @@
 #include "absl/time/time.h"
 #include "common/base/limits.h"
 #include "common/tls/credentials_ptr.h"
+#include "common/transport/server/allowed_users.h"
 #include "server/service/control/restart.h"
 
 namespace paramo {
@@ -50,6 +51,7 @@ struct ServerOptions {
   std::function<bool()> cancelled;
   bool reflection = false;
   tls::CredentialsPtr tls;
+  AllowedUsers users;                           // without TLS
   std::vector<std::string> snapshot_locations;  // empty: any
   bool keep_log = false;  // never cut: whole logs, for proofs
 };

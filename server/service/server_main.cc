@@ -41,7 +41,6 @@ struct Options {
   absl::Duration handover_timeout = absl::Seconds(5);
   // By default, a server that is past its restart grace is not awaited.
   Await await = Await::kReturning;
-  bool insecure_listen = false;
   int parent_fd = -1;
 };
 
@@ -190,8 +189,7 @@ void Declare(Config& config, Options& options) {
       .Rare();
   tls::DeclareDirectory(config, server.tls);
   DeclareStoreLocations(config, server.snapshot_locations);
-  config.Switch("insecure-listen", options.insecure_listen,
-                "allow non-loopback addresses without TLS");
+  DeclareAllowedUsers(config, server.users);
   config.Choice("log-level", options.log_level,
                 {"debug", "info", "warning", "error"},
                 "the lowest level to log");
@@ -220,8 +218,9 @@ void Declare(Config& config, Options& options) {
     }
     if (options.server.tls != nullptr) return absl::OkStatus();
     PARAMO_RETURN_IF_ERROR(
-        CheckListen(options.server.listen, options.insecure_listen));
-    return CheckListen(options.server.metrics_listen, options.insecure_listen);
+        CheckListen(options.server.listen, options.server.users.everyone));
+    return CheckListen(options.server.metrics_listen,
+                       options.server.users.everyone);
   });
   config.Example(
       "paramo-server --coordinator 127.0.0.1:7700 --data-dir /tmp/server-1");

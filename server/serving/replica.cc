@@ -148,7 +148,8 @@ struct Replica::Parts {
         .buffer_bytes_max =
             std::max(kBufferBytesMin, options.request_bytes_max / 4),
         .connection_age_max = options.max_connection_age,
-        .tls = options.tls};
+        .tls = options.tls,
+        .users = options.users};
     PARAMO_ASSIGN_OR_RETURN(server, rpc::Server::Start(settings, metrics));
     address = Address{listen.host, server->port()}.ToString();
     return absl::OkStatus();
@@ -161,7 +162,7 @@ struct Replica::Parts {
     scores = std::make_unique<ScoreService>(ScoreService::Options{
         .model = options.model,
         .access = server->access(),
-        .needs_loopback_host = !options.tls && !options.insecure_listen,
+        .needs_loopback_host = !options.tls && !options.users.everyone,
         .readiness = [this] { return CheckReady(); },
         .default_timeout = options.score_timeout,
         .queue = score_queue,
@@ -174,7 +175,8 @@ struct Replica::Parts {
         .body_bytes_max = scoring::kBodyBytesMax,
         .bodies_bytes_max = options.request_bytes_max / 2,
         .connection_age_max = options.max_connection_age,
-        .tls = options.tls};
+        .tls = options.tls,
+        .users = options.users};
     PARAMO_ASSIGN_OR_RETURN(rest, RestServer::Start(listen, settings, metrics));
     rest_address = Address{listen.host, rest->port()}.ToString();
     return absl::OkStatus();

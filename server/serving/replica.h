@@ -11,6 +11,7 @@
 #include "absl/time/time.h"
 #include "common/ranking/scorer.h"
 #include "common/tls/credentials_ptr.h"
+#include "common/transport/server/allowed_users.h"
 
 namespace paramo::serving {
 
@@ -24,7 +25,7 @@ struct ReplicaOptions {
   std::string metrics_listen = "127.0.0.1:0";
   std::string http_listen;  // empty: no scores
   absl::Duration score_timeout = absl::Seconds(10);
-  bool insecure_listen = false;
+  AllowedUsers users;  // without TLS
   std::string data_dir;
   uint64_t row_bytes_max = 0;  // of rows and indexes in memory
   // Requests for scores have the same amount again.

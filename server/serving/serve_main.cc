@@ -172,8 +172,7 @@ void DeclareProcess(Config& config, Options& options) {
                 "ask clients to reconnect after this long")
       .Rare();
   tls::DeclareDirectory(config, replica.tls);
-  config.Switch("insecure-listen", replica.insecure_listen,
-                "allow non-loopback addresses without TLS");
+  DeclareAllowedUsers(config, replica.users);
   config.Choice("log-level", options.log_level,
                 {"debug", "info", "warning", "error"},
                 "the lowest level to log");
@@ -188,7 +187,7 @@ void DeclareProcess(Config& config, Options& options) {
       .FlagOnly()
       .Hidden();
   config.Check([&]() -> absl::Status {
-    const bool allowed = replica.insecure_listen || replica.tls != nullptr;
+    const bool allowed = replica.users.everyone || replica.tls != nullptr;
     for (const std::string& address : ListenAddresses(replica)) {
       PARAMO_RETURN_IF_ERROR(CheckListen(address, allowed));
     }

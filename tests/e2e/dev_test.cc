@@ -1,4 +1,4 @@
-// `paramo dev`: a cluster that leaves nothing behind, however it ends.
+// `paramo dev`: a cluster that leaves only its tables behind, however it ends.
 #include <arpa/inet.h>
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -92,6 +92,16 @@ class DevTest : public ::testing::Test {
     return row[0];
   }
 
+  // Removes the directory that `paramo dev` has kept, once nothing writes
+  // there.
+  void ExpectOnlyDataLeft() {
+    for (const auto& process : up_["processes"]) {
+      EXPECT_TRUE(WaitUntil([&] { return !ProcessExists(process["pid"]); }));
+    }
+    EXPECT_GT(std::filesystem::remove_all(up_["dir"].get<std::string>()), 0u);
+    ExpectNothingLeft();
+  }
+
   void ExpectNothingLeft() {
     EXPECT_TRUE(WaitUntil([&] {
       for (const auto& process : up_["processes"]) {
@@ -124,11 +134,11 @@ TEST_F(DevTest, GivesAClusterAndLeavesNothingOnCtrlC) {
   ExpectNothingLeft();
 }
 
-TEST_F(DevTest, LeavesNothingWhenItIsKilled) {
+TEST_F(DevTest, LeavesOnlyItsDataWhenItIsKilled) {
   Start({"--servers", "2"});
   dev_->Signal(SIGKILL);
   ASSERT_TRUE(dev_->WaitFor(kHangLimit));
-  ExpectNothingLeft();
+  ExpectOnlyDataLeft();
 }
 
 TEST_F(DevTest, LeavesNothingWhenItsTerminalGoesAway) {
@@ -153,7 +163,7 @@ TEST_F(DevTest, WhatIsKilledStartsAgain) {
   dev_->Signal(SIGINT);
   ASSERT_TRUE(dev_->WaitFor(kHangLimit));
   EXPECT_EQ(dev_->Outcome(), "exit status 0");
-  ExpectNothingLeft();
+  ExpectOnlyDataLeft();
 }
 
 // Otherwise another program could take a port before the restart.
@@ -170,7 +180,7 @@ TEST_F(DevTest, KeepsThePortsOfAKilledServer) {
   }
   dev_->Signal(SIGKILL);
   ASSERT_TRUE(dev_->WaitFor(kHangLimit));
-  ExpectNothingLeft();
+  ExpectOnlyDataLeft();
 }
 
 TEST_F(DevTest, EndsWithAReasonWhenAServerFails) {

@@ -89,7 +89,7 @@ def test_every_tag_names_an_abi_that_has_a_module():
     abis = set(re.findall(r"(?m)^Tag: \w+-(\w+)-", wheel))
     modules = Path(paramo.__file__).parent.glob("_core.cpython-*.so")
     assert abis == {"cp" + path.name.split("-")[1] for path in modules}
-    assert {"cp310", "cp314"} <= abis
+    assert {"cp310", "cp315"} <= abis
 
 
 def test_the_recommender_of_the_readme_learns():

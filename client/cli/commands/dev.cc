@@ -3,13 +3,16 @@
 #include <unistd.h>
 
 #include <filesystem>
+#include <memory>
 
 #include "absl/strings/str_cat.h"
 #include "client/cli/commands.h"
 #include "client/cli/interrupt.h"
+#include "client/cli/local/dev_directory.h"
 #include "client/cli/local/local_cluster.h"
 #include "client/cli/local/shell_word.h"
 #include "common/base/limits.h"
+#include "common/base/log.h"
 #include "common/base/parent_watch.h"
 #include "common/base/status.h"
 #include "common/config/paths.h"
@@ -58,11 +61,29 @@ absl::StatusOr<uint16_t> ParseLoopbackPort(const std::string& listen) {
       address.port));
 }
 
+// Repeats the flags on which the stored data and its clients depend.
+std::string FormatReopenCommand(const DevOptions& options,
+                                const std::string& dir) {
+  const LocalClusterOptions& cluster = options.cluster;
+  std::string command = "paramo dev --dir " + ShellWord(dir);
+  if (cluster.servers != LocalClusterOptions().servers) {
+    absl::StrAppend(&command, " --servers ", cluster.servers);
+  }
+  if (cluster.replicas != 0) {
+    absl::StrAppend(&command, " --replicas ", cluster.replicas);
+  }
+  if (cluster.port != 0)
+    absl::StrAppend(&command, " --listen ", options.listen);
+  if (cluster.tls) command += " --tls";
+  return command;
+}
+
 std::string Announce(const DevOptions& options, const LocalCluster& cluster) {
   if (options.output == "json") {
     const JsonValue json =
         JsonValue::Object({{"address", cluster.address()},
                            {"tls_dir", cluster.TlsDir("admin")},
+                           {"dir", cluster.dir()},
                            {"dashboard_url", cluster.dashboard_url()},
                            {"processes", cluster.Processes().Json()}});
     return json.Dump() + "\n";
@@ -70,31 +91,49 @@ std::string Announce(const DevOptions& options, const LocalCluster& cluster) {
   return absl::StrCat(
       cluster.Processes().Table(), "\nDashboard: ", cluster.dashboard_url(),
       "\n\nThe cluster is up. In another shell:\n\n", FormatExports(cluster),
-      "  paramo status\n\n",
-      options.cluster.dir.empty()
-          ? "Ctrl-C stops it and removes its data (--dir keeps it)."
-          : "Ctrl-C stops it; its data stays.",
-      " A process that is killed starts again.\n");
+      "  paramo status\n\nCtrl-C stops it and keeps its tables. To reopen "
+      "them: ",
+      FormatReopenCommand(options, cluster.dir()),
+      "\nA process that is killed starts again.\n");
 }
 
-absl::Status Dev(const DevOptions& options) {
-  Interrupt interrupt;
-  const absl::Duration grace = options.cluster.StopGrace();
-  const ParentWatch parent(options.parent_fd, grace + kParentGrace,
-                           [] { ::kill(::getpid(), SIGTERM); });
-  PARAMO_ASSIGN_OR_RETURN(auto workplace, Workplace::Make(grace));
-  auto cluster = LocalCluster::Start(options.cluster, *workplace, interrupt);
-  if (absl::IsCancelled(cluster.status())) return absl::OkStatus();
-  PARAMO_RETURN_IF_ERROR(cluster.status());
-  Print(Announce(options, **cluster));
+absl::Status Supervise(const DevOptions& options, LocalCluster& cluster,
+                       Interrupt& interrupt) {
   while (!interrupt.Wait(kCheckEvery)) {
     // A program that started us may end servers on purpose.
     if (options.parent_fd >= 0) continue;
-    PARAMO_ASSIGN_OR_RETURN(const std::string again, (*cluster)->StartAgain());
+    PARAMO_ASSIGN_OR_RETURN(const std::string again, cluster.StartAgain());
     if (!again.empty() && options.output == "table") Print(again);
   }
   if (options.output == "table") Print("\nstopping\n");
   return absl::OkStatus();
+}
+
+absl::Status Dev(DevOptions options) {
+  Interrupt interrupt;
+  // A cluster that a program starts is temporary, and stays in the workplace.
+  std::unique_ptr<DevDirectory> own_dir;
+  if (options.cluster.dir.empty() && options.parent_fd < 0) {
+    PARAMO_ASSIGN_OR_RETURN(own_dir, DevDirectory::Make());
+    options.cluster.dir = own_dir->path();
+  }
+  const absl::Duration grace = options.cluster.StopGrace();
+  const ParentWatch parent(options.parent_fd, grace + kParentGrace,
+                           [] { ::kill(::getpid(), SIGTERM); });
+  PARAMO_ASSIGN_OR_RETURN(auto workplace, Workplace::Make(grace));
+  auto started = LocalCluster::Start(options.cluster, *workplace, interrupt);
+  if (absl::IsCancelled(started.status())) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(started.status());
+  LocalCluster& cluster = **started;
+  Print(Announce(options, cluster));
+  absl::Status status = Supervise(options, cluster, interrupt);
+  if (own_dir == nullptr || cluster.StopAndCheckEmpty()) return status;
+  own_dir->Keep();
+  LogWarning(
+      "the tables stay in %s until you or the system delete that temporary "
+      "directory. To reopen them: %s",
+      cluster.dir(), FormatReopenCommand(options, cluster.dir()));
+  return status;
 }
 
 }  // namespace
@@ -113,7 +152,8 @@ int RunDev(const Args& args) {
       .Default("8 for each server");
   config
       .Text("dir", options.cluster.dir, "keep data and logs in this directory")
-      .Unit("DIR");
+      .Unit("DIR")
+      .Default("a new one in $TMPDIR");
   config
       .Address("listen", options.listen,
                "the coordinator's address; port 0 means any free port")
@@ -126,6 +166,7 @@ int RunDev(const Args& args) {
       .Switch("tls", options.cluster.tls,
               "issue certificates and use mutual TLS")
       .FlagOnly();
+  DeclareAllowedUsers(config, options.cluster.users).Rare();
   config.Choice("log-level", options.cluster.log_level,
                 {"debug", "info", "warning", "error"},
                 "the log level of the coordinator and servers");

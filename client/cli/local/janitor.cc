@@ -73,10 +73,12 @@ class Children {
   std::map<pid_t, OwnedFd> pidfds_;
 };
 
-absl::StatusOr<std::string> MakeTemporaryDirectory() {
+}  // namespace
+
+absl::StatusOr<std::string> MakeTemporaryDirectory(const std::string& stem) {
   const char* base = std::getenv("TMPDIR");
   std::string path = absl::StrCat(
-      base == nullptr || *base == '\0' ? "/tmp" : base, "/paramo-XXXXXX");
+      base == nullptr || *base == '\0' ? "/tmp" : base, "/", stem, "-XXXXXX");
   if (::mkdtemp(path.data()) == nullptr) {
     return ErrnoStatus(errno, absl::StrCat("cannot make ", path,
                                            "; set TMPDIR to a folder with "
@@ -84,8 +86,6 @@ absl::StatusOr<std::string> MakeTemporaryDirectory() {
   }
   return path;
 }
-
-}  // namespace
 
 int RunJanitor(const std::string& directory, absl::Duration grace) {
   Children children;
@@ -115,7 +115,8 @@ absl::StatusOr<std::unique_ptr<Workplace>> Workplace::Make(
   PARAMO_ASSIGN_OR_RETURN(Pipe lifeline, Pipe::Make());
   PARAMO_ASSIGN_OR_RETURN(Pipe input, Pipe::Make());
   PARAMO_ASSIGN_OR_RETURN(std::string self, SiblingBinary("paramo"));
-  PARAMO_ASSIGN_OR_RETURN(std::string directory, MakeTemporaryDirectory());
+  PARAMO_ASSIGN_OR_RETURN(std::string directory,
+                          MakeTemporaryDirectory("paramo"));
   std::unique_ptr<Workplace> workplace(new Workplace(std::move(directory),
                                                      grace, std::move(lifeline),
                                                      std::move(input.write)));

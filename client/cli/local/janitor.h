@@ -19,6 +19,9 @@
 
 namespace paramo::cli {
 
+// Makes a private directory STEM-XXXXXX under $TMPDIR or /tmp.
+absl::StatusOr<std::string> MakeTemporaryDirectory(const std::string& stem);
+
 // The janitor's main, in its own process. Returns its exit status.
 int RunJanitor(const std::string& directory, absl::Duration grace);
 

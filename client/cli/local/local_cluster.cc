@@ -17,6 +17,7 @@
 #include "client/core/control/control.h"
 #include "common/base/daemon.h"
 #include "common/base/log.h"
+#include "common/base/private_directory.h"
 #include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
@@ -65,10 +66,16 @@ absl::Status CheckServerCount(const std::string& dir, uint32_t found,
 
 absl::Status MakeDirectory(const std::string& dir) {
   std::error_code error;
-  std::filesystem::create_directories(dir, error);
+  CreatePrivateDirectories(dir, error);
   if (!error) return absl::OkStatus();
   return ErrnoStatus(error.value(),
                      absl::StrCat("cannot make ", Printable(dir)));
+}
+
+void AppendUserFlags(const AllowedUsers& users,
+                     std::vector<std::string>& args) {
+  if (users.everyone) args.emplace_back("--insecure-listen");
+  if (!users.group.empty()) args.push_back("--allow-group=" + users.group);
 }
 
 }  // namespace
@@ -142,6 +149,7 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
       "--replicas",  absl::StrCat(options.Replicas()),
       "--shards",    absl::StrCat(shards),
       "--log-level", options.log_level};
+  AppendUserFlags(options.users, coordinator_args);
   // On one machine, copies are cheap and a silent worker is most likely dead.
   coordinator_args.insert(coordinator_args.end(),
                           {"--restart-grace=0s", "--worker-lease=3s"});
@@ -165,6 +173,7 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
                                           "--log-level", options.log_level};
   server_args.insert(server_args.end(), options.server_args.begin(),
                      options.server_args.end());
+  AppendUserFlags(options.users, server_args);
   if (options.memory_limit > 0) {
     server_args.push_back(
         absl::StrCat("--memory-limit=", options.memory_limit));
@@ -200,6 +209,13 @@ LocalCluster::~LocalCluster() {
   StopServers();
   if (!members_.empty()) members_.front().process->Stop(kStopGrace);
   for (Member& member : members_) workplace_.Forget(*member.process);
+}
+
+bool LocalCluster::StopAndCheckEmpty() {
+  StopServers();
+  if (!members_.front().process->Running()) return false;
+  const auto state = client::Control({address()}, tls_).State(kAskWithin);
+  return state.ok() && (*state)->tables().empty();
 }
 
 // Who does not want to wait for them any longer interrupts once more.

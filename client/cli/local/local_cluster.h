@@ -16,6 +16,7 @@
 #include "client/cli/local/reserved_port.h"
 #include "client/cli/output.h"
 #include "common/tls/credentials_ptr.h"
+#include "common/transport/server/allowed_users.h"
 
 namespace paramo::cli {
 
@@ -28,8 +29,9 @@ struct LocalClusterOptions {
   uint32_t shards = 0;
   // Keeps data and logs here; empty: in the workplace, gone at the end.
   std::string dir;
-  uint16_t port = 0;  // of the coordinator; 0: the kernel chooses
-  bool tls = false;   // issues certificates into certs/ of that directory
+  uint16_t port = 0;   // of the coordinator; 0: the kernel chooses
+  bool tls = false;    // issues certificates into certs/ of that directory
+  AllowedUsers users;  // without TLS
   std::string log_level = "info";
   absl::Duration failure_timeout;        // zero: by the number of servers
   std::vector<std::string> server_args;  // more flags, for every server
@@ -81,6 +83,10 @@ class LocalCluster {
   // its address, and says so; empty when nothing was.
   // Errors: FAILED_PRECONDITION  one has failed, with a log tail
   absl::StatusOr<std::string> StartAgain();
+
+  // Stops the servers, so that no row can be added, and then asks the
+  // coordinator. Returns false if the coordinator does not respond.
+  bool StopAndCheckEmpty();
 
   // Of the process that serves there, "server-1"; the server's id is the same.
   std::string NameOf(const std::string& address) const;

@@ -482,7 +482,7 @@ std::string HintFor(Code code, uint32_t reason) {
       return "data was damaged or lost: look at the server's log before going "
              "on";
     case Code::kPermissionDenied:
-      return "docs/operate/security.md lists what each certificate may do";
+      return "docs/operate/security.md explains who may do what";
     case Code::kUnauthenticated:
       return "put a valid certificate in the TLS directory";
     case Code::kCancelled:

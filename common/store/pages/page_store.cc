@@ -17,6 +17,7 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
+#include "common/base/private_directory.h"
 #include "common/base/status.h"
 #include "common/rocks/common_options.h"
 #include "common/rocks/file_format.h"
@@ -79,7 +80,7 @@ bool HasRowLayout(const std::string& dir, const rocksdb::Options& options) {
 absl::Status EmptyDirectory(const std::string& dir) {
   std::error_code error;
   std::filesystem::remove_all(dir, error);
-  if (!error) std::filesystem::create_directories(dir, error);
+  if (!error) CreatePrivateDirectories(dir, error);
   if (!error) return absl::OkStatus();
   return ErrnoStatus(error.value(), absl::StrCat("emptying ", dir));
 }
@@ -101,7 +102,7 @@ bool TakesDirectWrites(const std::string& dir) {
 // `consequence` begins the warning if the result is false.
 bool CanReadDirectly(const std::string& scratch_dir, const char* consequence) {
   std::error_code ignored;
-  std::filesystem::create_directories(scratch_dir, ignored);
+  CreatePrivateDirectories(scratch_dir, ignored);
   const absl::Status status =
       TakesDirectWrites(scratch_dir)
           ? MakeDirectReadQueue().status()

@@ -15,6 +15,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
+#include "common/base/status.h"
 #include "common/clock/clock.h"
 
 namespace paramo {
@@ -61,6 +62,8 @@ Acceptor::Acceptor(std::vector<Listening> listening, Connections::Limits limits,
                                     {{"reason", "peer_limit"}})),
       full_(metrics.AddCounter(kRefusedName, kRefusedHelp,
                                {{"reason", "total_limit"}})),
+      other_user_(metrics.AddCounter(kRefusedName, kRefusedHelp,
+                                     {{"reason", "other_user"}})),
       failures_(metrics.AddCounter(
           "paramo_accept_failures_total",
           "Times that a connection had to wait for a free descriptor.")) {
@@ -69,7 +72,15 @@ Acceptor::Acceptor(std::vector<Listening> listening, Connections::Limits limits,
       sockets_.push_back(std::move(socket));
 }
 
-absl::Status Acceptor::Start(HandOver hand_over) {
+absl::Status Acceptor::Start(const AllowedUsers& users,
+                             const tls::CredentialsPtr& tls,
+                             HandOver hand_over) {
+  PARAMO_ASSIGN_OR_RETURN(users_,
+                          UserCheck::Make(users, tls, sockets_.front().get()));
+  refused_.emplace(absl::StrCat(
+      "without TLS, this process serves only ", users_.allowed(),
+      ". Join a group that it allows, or have it started with --allow-group "
+      "GROUP, --tls-dir or --insecure-listen"));
   stop_ = Descriptor(eventfd(0, EFD_CLOEXEC));
   if (!stop_.valid())
     return absl::UnavailableError(
@@ -85,6 +96,7 @@ void Acceptor::Stop() {
     thread_.join();
   }
   sockets_.clear();
+  refused_.reset();
 }
 
 void Acceptor::Run() {
@@ -96,12 +108,16 @@ void Acceptor::Run() {
   int64_t counted = 0;  // in the gauge, which the acceptors of a process share
   for (;;) {
     const absl::Duration wait = backing_off ? kBackOff : kIdleSweepPeriod;
-    const bool idle = !backing_off && connections_.total() == 0;
+    const bool idle =
+        !backing_off && connections_.total() == 0 && refused_->empty();
+    ready.resize(1 + sockets_.size());
+    refused_->AppendEvents(ready);
     // The stop event comes first; backing off is waiting for it alone.
     poll(ready.data(), backing_off ? 1 : ready.size(),
          idle ? -1 : static_cast<int>(absl::ToInt64Milliseconds(wait)));
     if (ready[0].revents != 0) return open_.Add(-counted);
     connections_.Sweep(SteadyClock().Now(), kIdleSweepPeriod);
+    refused_->Serve(SteadyClock().Now());
     backing_off = false;
     for (const Descriptor& socket : sockets_)
       if (!AcceptSome(socket.get())) backing_off = true;
@@ -130,24 +146,36 @@ bool Acceptor::AcceptSome(int listener) {
 
 void Acceptor::Admit(int listener, Descriptor fd,
                      const sockaddr_storage& from) {
+  if (const UserCheck::Verdict user = users_.Judge(fd.get());
+      user != UserCheck::Verdict::kAllowed) {
+    refused_->Add(std::move(fd), SteadyClock().Now());
+    // An unknown peer is mostly a probe of the port that has already left.
+    if (user == UserCheck::Verdict::kUnknown) return;
+    return Refuse(other_user_, "it is another local user's (--allow-group)",
+                  from);
+  }
   const Connections::Verdict verdict = connections_.Add(
       PeerOf(from), ConnectionOf(fd.get()), SteadyClock().Now());
-  if (verdict != Connections::Verdict::kAdmitted) return Refuse(verdict, from);
+  if (verdict == Connections::Verdict::kPeerFull) {
+    return Refuse(
+        peer_full_,
+        "it has as many as one peer may have (--connections-per-peer)", from);
+  }
+  if (verdict != Connections::Verdict::kAdmitted) {
+    return Refuse(full_, "no more are taken from anybody", from);
+  }
   accepted_.Add();
   hand_over_(listener, fd.Release());
 }
 
-// The descriptor closes with its owner, on the way back from here.
-void Acceptor::Refuse(Connections::Verdict why, const sockaddr_storage& from) {
-  const bool peer_full = why == Connections::Verdict::kPeerFull;
-  (peer_full ? peer_full_ : full_).Add();
+// Only counts and logs. The descriptor closes with its owner.
+void Acceptor::Refuse(Counter& reason, absl::string_view why,
+                      const sockaddr_storage& from) {
+  reason.Add();
   const absl::Duration now = SteadyClock().Now();
   if (now - last_complaint_ < kComplaintPeriod) return;
   last_complaint_ = now;
-  LogWarning("refused a connection of %s: %s", Text(from),
-             peer_full ? "it has as many as one peer may have "
-                         "(--connections-per-peer)"
-                       : "no more are taken from anybody");
+  LogWarning("refused a connection of %s: %s", Text(from), why);
 }
 
 Connections::Limits WithinDescriptors(Connections::Limits limits) {

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <functional>
+#include <optional>
 #include <thread>
 #include <vector>
 
@@ -11,6 +12,8 @@
 #include "common/metrics/metrics.h"
 #include "common/transport/server/connections.h"
 #include "common/transport/server/listen.h"
+#include "common/transport/server/refused_clients.h"
+#include "common/transport/server/user_check.h"
 
 namespace paramo {
 
@@ -18,6 +21,7 @@ namespace paramo {
 //
 //   poll -> accept -> count by peer -> hand over          within the limits
 //                                   -> close, count       beyond them
+//                  -> another user: respond with an error, close, count
 //        -> no descriptor is free: wait 100 ms; peers stay in the backlog
 //
 // Life: Start begins to accept; Stop (or the destructor) closes the sockets
@@ -34,8 +38,11 @@ class Acceptor {
   Acceptor(const Acceptor&) = delete;
   Acceptor& operator=(const Acceptor&) = delete;
 
+  // `users` applies only if the receiver does not use `tls`.
   // Errors: UNAVAILABLE  no descriptor is free
-  absl::Status Start(HandOver hand_over);
+  //         those of UserCheck::Make
+  absl::Status Start(const AllowedUsers& users, const tls::CredentialsPtr& tls,
+                     HandOver hand_over);
   void Stop();
 
  private:
@@ -43,7 +50,8 @@ class Acceptor {
   // What is in the backlog, up to a batch; false when descriptors are used up.
   bool AcceptSome(int listener);
   void Admit(int listener, Descriptor fd, const sockaddr_storage& from);
-  void Refuse(Connections::Verdict why, const sockaddr_storage& from);
+  void Refuse(Counter& reason, absl::string_view why,
+              const sockaddr_storage& from);
 
   std::vector<Descriptor> sockets_;
   Descriptor stop_;
@@ -52,12 +60,15 @@ class Acceptor {
 
   // The thread's own.
   Connections connections_;
+  UserCheck users_;
+  std::optional<RefusedClients> refused_;  // set by Start
   absl::Duration last_complaint_ = -absl::InfiniteDuration();
 
   Gauge& open_;
   Counter& accepted_;
   Counter& peer_full_;
   Counter& full_;
+  Counter& other_user_;
   Counter& failures_;
 };
 

@@ -93,9 +93,10 @@ absl::StatusOr<std::unique_ptr<DataServer>> DataServer::Start(Options options) {
   server->ports_ = std::move(ports);
   Impl* const started = server->impl_.get();
   PARAMO_RETURN_IF_ERROR(
-      started->acceptor->Start([started](int listener, int fd) {
-        started->ChooseGroup().Adopt(listener, fd);
-      }));
+      started->acceptor->Start(started->options.users, started->options.tls,
+                               [started](int listener, int fd) {
+                                 started->ChooseGroup().Adopt(listener, fd);
+                               }));
   return server;
 }
 

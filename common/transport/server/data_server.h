@@ -11,6 +11,7 @@
 #include "absl/time/time.h"
 #include "common/base/limits.h"
 #include "common/tls/credentials_ptr.h"
+#include "common/transport/server/allowed_users.h"
 #include "common/transport/server/connections.h"
 #include "common/transport/server/incoming_call.h"
 #include "common/transport/server/side_call.h"
@@ -74,6 +75,7 @@ class DataServer {
     MetricsRegistry* metrics = nullptr;
     // If set, every call needs a certificate and a permission.
     tls::CredentialsPtr tls = nullptr;
+    AllowedUsers users = {};  // without TLS
   };
 
   // Serves at once; grpc.health.v1 included.

@@ -51,7 +51,7 @@ coordinator:
   recoverAfterPowerLoss: false
   etcd:
     endpoints: []  # HOST:PORT of each member.
-    caSecret: ""  # A Secret with ca.crt. It enables TLS.
+    caSecret: ""  # A Secret with ca.crt, for TLS; or set the flag insecure-etcd.
     clientSecret: ""  # A Secret with tls.crt and tls.key.
     user: ""
     passwordSecret: ""  # A Secret with the key `password`.

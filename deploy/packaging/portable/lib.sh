@@ -3,7 +3,9 @@
 # shellcheck source=deploy/dev/side_build.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../dev/side_build.sh"
 
-python_versions=(3.10 3.11 3.12 3.13 3.14)
+python_versions=(3.10 3.11 3.12 3.13 3.14 3.15)
+# The newest of them for which the pinned pyarrow and PyTorch have wheels.
+pinned_python=3.14
 
 machine=$(uname -m)
 case $machine in

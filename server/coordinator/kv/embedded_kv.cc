@@ -10,6 +10,7 @@
 #include <rocksdb/table.h>
 
 #include "absl/strings/match.h"
+#include "common/base/private_directory.h"
 #include "common/base/status.h"
 #include "common/rocks/common_options.h"
 #include "common/rocks/file_format.h"
@@ -245,7 +246,7 @@ absl::StatusOr<std::unique_ptr<KvStore>> OpenEmbeddedKv(
   rocks.wal_recovery_mode =
       rocksdb::WALRecoveryMode::kTolerateCorruptedTailRecords;
   std::error_code error;  // RocksDB would complain; it says what is wrong, too
-  std::filesystem::create_directories(options.path, error);
+  CreatePrivateDirectories(options.path, error);
   // A damaged record length also looks like a torn write; the mark tells them
   // apart. It is in the same directory so that a backup has its own.
   auto db = std::make_unique<SyncedDb>(

@@ -14,6 +14,7 @@
 #include "common/mem/budget.h"
 #include "common/tls/credentials_ptr.h"
 #include "common/tls/identity.h"
+#include "common/transport/server/allowed_users.h"
 
 namespace paramo::serving {
 
@@ -51,6 +52,7 @@ struct RestOptions {
   size_t bodies_bytes_max = 0;  // of all connections
   absl::Duration connection_age_max;
   tls::CredentialsPtr tls;  // if set, a client needs a certificate
+  AllowedUsers users = {};  // without TLS
 };
 
 // The state that all connections of a server share.

@@ -32,7 +32,9 @@ absl::StatusOr<std::unique_ptr<RestServer>> RestServer::Start(
       ServeRestConnection(std::move(*socket), self->shared_);
     });
   };
-  PARAMO_RETURN_IF_ERROR(server->acceptor_->Start(serve));
+  const RestOptions& settings = server->shared_.options;
+  PARAMO_RETURN_IF_ERROR(
+      server->acceptor_->Start(settings.users, settings.tls, serve));
   return server;
 }
 

@@ -17,6 +17,7 @@
 #include "absl/strings/str_format.h"
 #include "absl/strings/strip.h"
 #include "common/base/log.h"
+#include "common/base/private_directory.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/rocks/file_format.h"
@@ -39,7 +40,7 @@ std::string KernelBootId() {
 
 absl::Status MakeDirectory(const std::string& path) {
   std::error_code error;
-  fs::create_directories(path, error);
+  CreatePrivateDirectories(path, error);
   if (!error) return absl::OkStatus();
   return ErrnoStatus(error.value(),
                      absl::StrCat("making the data directory ", path));

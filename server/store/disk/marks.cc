@@ -4,6 +4,7 @@
 #include <system_error>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/private_directory.h"
 #include "common/base/status.h"
 #include "server/store/disk/data_dir.h"
 
@@ -19,7 +20,7 @@ absl::StatusOr<std::string> PrepareMark(const std::string& data_dir,
   const std::string path = MarkPath(data_dir, part);
   const std::string former = absl::StrCat(data_dir, "/", part, ".mark");
   std::error_code error;
-  fs::create_directories(data_dir + "/marks", error);
+  CreatePrivateDirectories(data_dir + "/marks", error);
   if (!error && fs::exists(former, error)) {
     if (fs::exists(path, error)) {
       fs::remove(former, error);

@@ -4,6 +4,7 @@
 #include <system_error>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/private_directory.h"
 #include "common/base/status.h"
 #include "server/store/disk/data_dir.h"
 #include "server/store/disk/marks.h"
@@ -114,7 +115,7 @@ absl::StatusOr<std::string> PrepareNewDatabase(const std::string& data_dir,
   PARAMO_RETURN_IF_ERROR(RemoveAll(places.unfinished()));
   PARAMO_RETURN_IF_ERROR(RemoveAll(places.complete()));
   std::error_code error;
-  fs::create_directories(places.unfinished(), error);
+  CreatePrivateDirectories(places.unfinished(), error);
   if (error) return ErrnoStatus(error.value(), "making " + places.unfinished());
   return places.unfinished();
 }

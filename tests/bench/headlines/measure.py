@@ -9,6 +9,7 @@ import json
 import os
 import re
 import subprocess
+import tempfile
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -61,7 +62,12 @@ def kill_one_server() -> str:
     """Returns the output of failover_bench on a new cluster."""
     flags = "--servers=3", "--shards=64", "--failure-timeout=2s"
     command = [binary("paramo"), "dev", "--output=json", *flags]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as dev:
+    with (
+        tempfile.TemporaryDirectory() as data,
+        subprocess.Popen(
+            [*command, f"--dir={data}"], stdout=subprocess.PIPE
+        ) as dev,
+    ):
         try:
             assert dev.stdout is not None
             cluster = json.loads(dev.stdout.readline())

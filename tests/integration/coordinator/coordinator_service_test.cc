@@ -305,7 +305,7 @@ TEST_F(CoordinatorTest, OtherMachinesAreOnlyServedWhenAllowed) {
   options.metrics_listen = "0.0.0.0:0";
   EXPECT_EQ(Coordinator::Start(options).status().code(),
             absl::StatusCode::kFailedPrecondition);
-  options.insecure_listen = true;
+  options.users.everyone = true;
   auto started = Coordinator::Start(options);
   ASSERT_TRUE(started.ok()) << started.status();
 }

@@ -72,6 +72,7 @@ def test_a_correct_start_passes(line):
         (f"{COORDINATOR}=new --metrics-listen=x", "--metrics-listen"),
         (f"{COORDINATOR}=new --dashboard-listen=0.0.0.0:0", "password"),
         (f"{WITH_ETCD} --etcd-ca-file=absent", "etcd-ca-file"),
+        (f"{SERVER}=new --allow-group=no-such-group", "no group"),
         (f"{SERVE} --data-dir=in.csv", "--data-dir"),
         (f"paramo table import t absent.npz --address={ADDRESS}", "absent.npz"),
         ("paramo dev --dir=in.csv", "--dir"),
@@ -96,6 +97,24 @@ def test_a_wrong_flag_is_named(line, cause):
 def test_a_wrong_job_file_is_refused(data, keys, cause):
     write_job(data, **keys)
     assert cause in check(WORKER, CONFIG_ERROR)
+
+
+def test_plaintext_beside_tls_needs_a_flag():
+    run("paramo certs init certs")
+    Path("password").write_text("a long enough password")
+    tls = "--tls-dir=certs/node"
+    etcd = "paramo-coordinator --store=etcd://127.0.0.1:1,etcd.invalid:2379"
+    dashboard = f"{COORDINATOR}=new --dashboard-password-file=password"
+    for line, flag in (
+        (etcd, "--insecure-etcd"),
+        (f"{dashboard} --dashboard-listen=0.0.0.0:0", "--insecure-dashboard"),
+    ):
+        check(line)
+        assert flag in check(f"{line} {tls}", CONFIG_ERROR)
+        check(f"{line} {tls} {flag}")
+    check(f"{etcd} {tls} --etcd-ca-file=certs/node/ca.crt")
+    check(f"{WITH_ETCD} {tls}")
+    check(f"{dashboard} --dashboard-listen=127.0.0.1:0 {tls}")
 
 
 def test_a_pipe_is_not_read():

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import shlex
 import shutil
 import signal
 import socket
@@ -12,6 +13,7 @@ import pytest
 from support.processes import PIPED, Processes, finish, started
 from support.waiting import TIMEOUT
 
+import paramo
 from paramo.local import binary
 
 DEV = ["dev", "--servers=1", "--shards=1"]
@@ -56,6 +58,36 @@ def test_a_script_chooses_the_address_and_waits(processes: Processes) -> None:
     with started(command, **PIPED) as second:
         error = finish(second, status=1)[1]
     assert address in error and "already in use" in error
+    dev.send_signal(signal.SIGINT)
+    finish(dev)
+
+
+def test_the_printed_command_reopens_the_tables_after_a_hangup(
+    tmp_path: Path, processes: Processes
+) -> None:
+    def start(words: list[str]) -> tuple[subprocess.Popen[str], str, str]:
+        dev = processes.start(
+            [binary("paramo"), *words],
+            env=os.environ | {"TMPDIR": str(tmp_path)},
+            # The runner of the tests may ignore hangups.
+            preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),
+            **PIPED,
+        )
+        address, command = (
+            next(x for x in dev.stdout if mark in x).partition(mark)[2].strip()
+            for mark in ("PARAMO_ADDRESS=", "To reopen them: ")
+        )
+        return dev, address, command
+
+    dev, address, command = start(DEV)
+    with paramo.connect(address) as cluster:
+        cluster.table("users", dim=2).assign([1], [[1, 2]])
+    dev.send_signal(signal.SIGHUP)
+    assert command in finish(dev)[1]
+
+    dev, address, _ = start(shlex.split(command)[1:])
+    with paramo.connect(address) as cluster:
+        assert cluster.table("users").pull([1]).tolist() == [[1, 2]]
     dev.send_signal(signal.SIGINT)
     finish(dev)
 

@@ -342,6 +342,7 @@ def test_images_and_switches_are_rendered_usably(settings, image):
     (f"serving.{'a' * 40}.store=/s", "exceeds 52"),
     ("server.replicas=1", "must not exceed server.replicas"),
     ("coordinator.replicas=2", "need coordinator.etcd.endpoints"),
+    ("coordinator.etcd.endpoints[0]=etcd:2379", "flags.insecure-etcd=true"),
     ("snapshots.url=s3://a,snapshots.claim=b", "only one of"),
     ("tls.source=cert-manager", "needs tls.issuerRef.name"),
     ("worker.job.epochs=1", "worker.job.job is required"),

@@ -75,8 +75,8 @@ def run(*command, **environment):
 
 @contextlib.contextmanager
 def dev_cluster(program):
-    with spawn([program, "dev", "--output", "json"], env=CLEAN,
-               stdout=subprocess.PIPE) as process:
+    with spawn([program, "dev", "--output", "json", "--dir", "cluster"],
+               env=CLEAN, stdout=subprocess.PIPE) as process:
         try:
             yield json.loads(process.stdout.readline())["address"]
         finally:
@@ -119,8 +119,10 @@ def test_a_cpp_program_trains_with_the_debian_package(tmp_path):
     for name in ("paramo-server", "paramo-coordinator"):
         unit = (usr / f"lib/systemd/system/{name}.service").read_text()
         assert f"ExecStart={name}\n" in unit
-        # systemd would create the unit's own directory.
+        assert "Environment=PARAMO_ALLOW_GROUP=paramo\n" in unit
+        # systemd would create the unit's own directory and its group.
         run(usr / "bin" / name, "--check-config", f"--data-dir={name}",
+            "--allow-group=root",
             **dict(re.findall(r"Environment=(\w+)=(.*)", unit)))
 
 

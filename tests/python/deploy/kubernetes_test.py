@@ -368,7 +368,8 @@ def test_coordinators_on_etcd_and_workers_that_connect_to_each_other(release):
     release.create("secrets", "login", stringData={"password": password})
     release.upgrade(
         shards=2, server={"replicas": 2}, dashboard={"passwordSecret": "login"},
-        coordinator={"replicas": 2, "etcd": {"endpoints": [ETCD]}},
+        coordinator={"replicas": 2, "etcd": {"endpoints": [ETCD]},
+                     "flags": {"insecure-etcd": True}},
         worker={"job": JOB | {"strategy": "hybrid"}, **DATA})
     release.await_workers()
     login = "Basic " + base64.b64encode(f"me:{password}".encode()).decode()
@@ -546,7 +547,8 @@ def test_harmful_upgrades_are_refused_before_any_change(release):
          "patch pvc data-paramo-server-N", "className cannot change"],
         forceRevision=2, shards=8,
         server={"storage": {"size": "2Gi", "className": "fast"}},
-        coordinator={"etcd": {"endpoints": [ETCD]}})
+        coordinator={"etcd": {"endpoints": [ETCD]},
+                     "flags": {"insecure-etcd": True}})
     assert_refused(["volumes do not shrink", "would delete the CA"],
                    coordinator={"storage": {"size": "1000M"}},
                    tls={"source": "external"})

@@ -69,7 +69,9 @@ class Terminal(contextlib.ExitStack):
 
     def _start_cluster(self, command):
         """Leaves the command running and pastes the export line it prints."""
-        for line in self._start(shlex.split(command)).stdout:
+        data = self.enter_context(tempfile.TemporaryDirectory())
+        words = ["env", f"TMPDIR={data}", *shlex.split(command)]
+        for line in self._start(words).stdout:
             if line.strip().startswith("export PARAMO_ADDRESS="):
                 self._shell(line)
                 return

@@ -19,6 +19,7 @@
   {{- $_ := set $secrets "dashboard" . }}
   {{- $_ := set $flags "dashboard-listen" "0.0.0.0:7780" }}
   {{- $_ := set $flags "dashboard-password-file" "/etc/paramo/dashboard/password" }}
+  {{- $_ := set $flags "insecure-dashboard" true }}
 {{- end }}
 {{- with $etcd.endpoints }}
   {{- $_ := set $flags "store" (print "etcd://" (join "," .)) }}

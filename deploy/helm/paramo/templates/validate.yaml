@@ -18,6 +18,9 @@ upgrade.yaml those about changes. */}}
 {{- if and .coordinator.etcd.clientSecret (not .coordinator.etcd.caSecret) }}
   {{- fail "coordinator.etcd.clientSecret needs coordinator.etcd.caSecret" }}
 {{- end }}
+{{- if and .tls.enabled .coordinator.etcd.endpoints (not .coordinator.etcd.caSecret) (not (dig "flags" "insecure-etcd" false .coordinator)) }}
+  {{- fail "etcd would be reached without TLS; set coordinator.etcd.caSecret, or coordinator.flags.insecure-etcd=true if the network is trusted" }}
+{{- end }}
 {{- if and .snapshots.url .snapshots.claim }}
   {{- fail "set only one of snapshots.url and snapshots.claim" }}
 {{- end }}

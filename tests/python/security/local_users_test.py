@@ -1,0 +1,149 @@
+"""Without TLS, other users of the machine have no access."""
+
+import contextlib
+import http.client
+import json
+import os
+import pwd
+import socket
+import stat
+import subprocess
+
+import numpy as np
+import pytest
+from support.waiting import TIMEOUT, wait_until
+
+import paramo
+from paramo.local import binary
+
+pytestmark = pytest.mark.skipif(
+    os.geteuid() != 0, reason="only root can be two users"
+)
+OTHER = pwd.getpwnam("nobody")
+GROUP = f"--allow-group={OTHER.pw_gid}"
+
+
+@contextlib.contextmanager
+def as_other_user():
+    os.seteuid(OTHER.pw_uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+
+
+def run_as_other_user(*words):
+    """The descriptor lets that user run a program in a private folder."""
+    with open(binary("paramo"), "rb") as program:
+        return subprocess.run(
+            [f"/proc/self/fd/{program.fileno()}", *words],
+            pass_fds=[program.fileno()],
+            user=OTHER.pw_uid,
+            env={},
+            cwd="/",
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT,
+        )
+
+
+def is_refused(address):
+    """Every port explains a refusal over HTTP/1 too."""
+    with contextlib.closing(
+        http.client.HTTPConnection(address, timeout=TIMEOUT)
+    ) as connection:
+        with as_other_user():
+            connection.connect()
+        connection.request("GET", "/v2/health/live/which/is/long/enough")
+        try:
+            response = connection.getresponse()
+        except (http.client.BadStatusLine, ConnectionResetError):
+            return False  # gRPC has responded.
+        return response.status == 403 and b"--allow-group" in response.read()
+
+
+@contextlib.contextmanager
+def dev_cluster(directory, *flags):
+    command = [binary("paramo"), "dev", "--servers=1", "--shards=1", "-o=json"]
+    command += [f"--dir={directory}", *flags]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, umask=0o22) as dev:
+        try:
+            up = json.loads(dev.stdout.readline())
+            with paramo.connect(up["address"]) as cluster:
+                cluster.table("users", dim=2).assign([1], [[1, 2]])
+            yield [process["address"] for process in up["processes"]]
+        finally:
+            dev.terminate()
+
+
+def test_a_cluster_is_private(tmp_path):
+    with dev_cluster(tmp_path / "new") as (coordinator, server):
+        done = run_as_other_user(
+            "table", "drop", "users", "--yes", f"--address={coordinator}"
+        )
+        assert done.returncode == 1
+        assert "serves only the local user root" in done.stderr
+        assert "--allow-group" in done.stderr
+        assert is_refused(server)
+        with paramo.connect(coordinator) as cluster:
+            assert cluster.table("users").pull([1]).tolist() == [[1, 2]]
+
+    # The folders inside matter if the operator has made the data directory.
+    folders = tmp_path.glob("new/**/")
+    modes = {str(x): stat.S_IMODE(x.stat().st_mode) for x in folders}
+    assert len(modes) > 4
+    assert modes == dict.fromkeys(modes, 0o700)
+
+
+@pytest.mark.parametrize("flag", [GROUP, "--insecure-listen"])
+def test_a_flag_shares_a_cluster(tmp_path, flag):
+    with dev_cluster(tmp_path, flag) as (coordinator, server):
+        done = run_as_other_user("table", "list", f"--address={coordinator}")
+        assert "users" in done.stdout, done.stderr
+        assert not is_refused(server)
+
+
+@pytest.mark.parametrize("flags", [[], [GROUP]])
+def test_a_serving_process_checks_both_ports(tmp_path, processes, flags):
+    ports = []
+    for _ in range(2):
+        holder = processes.enter_context(socket.socket())
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        ports.append(holder.getsockname()[1])
+    lookups, scores = (f"127.0.0.1:{port}" for port in ports)
+    command = [binary("paramo-serve"), "--model=m", f"--store={tmp_path}"]
+    processes.start(
+        [*command, f"--listen={lookups}", f"--http-listen={scores}", *flags]
+    )
+
+    def listens(port):
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    wait_until(lambda: all(map(listens, ports)))
+    assert is_refused(lookups) == is_refused(scores) == (not flags)
+
+
+def test_gossip_peers_belong_to_one_user():
+    model = [np.zeros(2, np.float32)]
+    with as_other_user():
+        seed = paramo.Gossip("g", model, 2)
+    peer = paramo.Gossip("g", model, 2, seeds=seed.address)
+    with (
+        contextlib.closing(seed),
+        contextlib.closing(peer),
+        pytest.raises(paramo.PermissionDenied, match="insecure_listen=True"),
+    ):
+        peer.join()
+
+
+def test_a_gossip_peer_sends_nothing_to_another_user():
+    model = [np.zeros(2, np.float32)]
+    with contextlib.closing(paramo.Gossip("g", model, 1)) as peer:
+        peer.join()
+        host, port = peer.address.split(":")
+        with as_other_user():
+            link = socket.create_connection((host, int(port)), TIMEOUT)
+        with link:
+            assert link.recv(1) == b""  # An admitted peer gets a greeting.
