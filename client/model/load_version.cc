@@ -13,6 +13,7 @@
 #include "client/model/version_store.h"
 #include "client/records/metadata.h"
 #include "client/snapshot/lost_limits.h"
+#include "client/snapshot/restore.h"
 #include "client/snapshot/results.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -131,13 +132,16 @@ class VersionLoader {
   absl::Status Stage(const VersionInfo& version, RestoreOptions options) {
     const auto from = TablesUnder(saved_.model, saved_.model.info.name);
     const auto to = TablesUnder(loaded_, target_);
+    client::FinalNames final_names;
     for (size_t i = 0; i < from.size(); ++i) {
       if (!saved_.tables.contains(from[i].name)) continue;
       options.tables.push_back(from[i].name);
       options.rename[from[i].name] = staged_[to[i].name] = NextStagingName();
+      final_names[from[i].name] = to[i].name;
     }
-    return client::ToAbsl(RestoreSnapshot(cluster_, version.snapshot,
-                                          version.snapshot_url, options)
+    return client::ToAbsl(client::RestoreForRenaming(cluster_, version.snapshot,
+                                                     version.snapshot_url,
+                                                     options, final_names)
                               .status());
   }
 

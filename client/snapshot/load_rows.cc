@@ -10,6 +10,7 @@
 #include "client/core/key_lister.h"
 #include "client/snapshot/chunk_pool.h"
 #include "client/snapshot/cluster_date.h"
+#include "client/snapshot/erased_rows.h"
 #include "client/snapshot/final_rows.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/row_merger.h"
@@ -72,16 +73,30 @@ bool ProbeUnchanged(Cluster& cluster, BlobStore& store,
          HaveSameChunks(manifest->tables(0), saved);
 }
 
+absl::StatusOr<ErasedKeySet> FetchErasedKeys(Cluster& cluster,
+                                             const v1::Manifest& manifest,
+                                             const v1::ManifestTable& saved,
+                                             const Table& target) {
+  v1::Manifest loaded = manifest;
+  loaded.clear_tables();
+  *loaded.add_tables() = saved;
+  const ErasedRows erased(cluster, loaded,
+                          {{saved.spec().name(), target.name()}});
+  PARAMO_ASSIGN_OR_RETURN(auto sets, erased.Fetch(loaded));
+  return std::move(sets.front());
+}
+
 // Also verifies every file.
 absl::StatusOr<std::vector<uint64_t>> ReadSortedKeys(
     BlobStore& store, const v1::ManifestTable& saved, const RowMerger& merger,
-    const ProgressCallback& progress) {
+    const ErasedKeySet& erased, const ProgressCallback& progress) {
   Mutex mu;
   std::vector<uint64_t> keys;
   const auto add = [&](RowRecords records) {
     const MutexLock lock(mu);
     for (const char* record : records) {
-      if (merger.Keeps(record)) keys.push_back(RecordHeader::Of(record).key);
+      const uint64_t key = RecordHeader::Of(record).key;
+      if (merger.Keeps(record) && !erased.Contains(key)) keys.push_back(key);
     }
     return absl::OkStatus();
   };
@@ -150,6 +165,8 @@ absl::StatusOr<bool> LoadRows(Cluster& cluster, const Table& target,
       ProbeUnchanged(cluster, *store, *saved, target, options.probe, date)) {
     return false;
   }
+  PARAMO_ASSIGN_OR_RETURN(const ErasedKeySet erased,
+                          FetchErasedKeys(cluster, manifest, *saved, target));
   const int64_t now = date.unix_seconds();
   const int64_t age = now - manifest.created_unix_ms() / 1000;
   RowMerger merger(
@@ -162,16 +179,28 @@ absl::StatusOr<bool> LoadRows(Cluster& cluster, const Table& target,
   {  // Deleting first leaves room for the saved rows under max_rows.
     PARAMO_ASSIGN_OR_RETURN(
         const auto keys,
-        ReadSortedKeys(*store, *saved, merger, options.progress));
+        ReadSortedKeys(*store, *saved, merger, erased, options.progress));
     PARAMO_RETURN_IF_ERROR(CheckQuotaTakesKeys(cluster, target, keys));
     // The caller learns of this phase before the table changes.
     PARAMO_RETURN_IF_ERROR(ReportProgress(
         options.progress, {.phase = "loading", .total = keys.size()}));
     PARAMO_RETURN_IF_ERROR(DiscardOtherKeys(cluster, target, keys, merger));
   }
-  const auto merge = [&](RowRecords records) { return merger.Merge(records); };
+  const auto merge = [&](RowRecords records) {
+    std::vector<const char*> kept(records.begin(), records.end());
+    std::erase_if(kept, [&](const char* record) {
+      return erased.Contains(RecordHeader::Of(record).key);
+    });
+    return merger.Merge(kept);
+  };
   PARAMO_RETURN_IF_ERROR(
       VisitFinalRows(*store, *saved, "loading", options.progress, merge));
+  // An erasure during the load may have preceded the writing of its rows.
+  PARAMO_ASSIGN_OR_RETURN(const ErasedKeySet latest,
+                          FetchErasedKeys(cluster, manifest, *saved, target));
+  if (!options.dry_run && latest != erased) {
+    PARAMO_RETURN_IF_ERROR(DeleteErasedRows(cluster, target, latest));
+  }
   return merger.has_changed();
 }
 

@@ -1,6 +1,7 @@
 #include "client/snapshot/parallel_loader.h"
 
 #include "client/snapshot/row_loader.h"
+#include "client/snapshot/snapshot_reader.h"
 #include "common/base/status.h"
 #include "paramo/v1/load_plan.pb.h"
 #include "paramo/v1/manifest.pb.h"
@@ -18,12 +19,14 @@ ParallelLoader::ParallelLoader(Cluster& cluster, BlobStore& store,
                                const v1::Manifest& manifest,
                                const v1::LoadPlan& plan,
                                const std::vector<Table>& tables,
+                               const std::vector<ErasedKeySet>& erased,
                                const RestoreOptions& options, absl::Time now)
     : cluster_(cluster),
       store_(store),
       manifest_(manifest),
       plan_(plan),
       tables_(tables),
+      erased_(erased),
       rounds_(ListLoadRounds(manifest, plan, options.load.part)),
       now_seconds_(static_cast<uint32_t>(absl::ToUnixSeconds(now))),
       pool_(options.load.threads, options.progress) {}
@@ -69,9 +72,12 @@ absl::Status ParallelLoader::LoadChunk(
   const size_t record_bytes = one.chunk.record_bytes;
   const auto send_block = [&](absl::string_view block) {
     for (size_t at = 0; at < block.size(); at += record_bytes) {
-      PARAMO_RETURN_IF_ERROR(record_bytes == kDeletionRecordBytes
-                                 ? loader.AddDeletion(&block[at])
-                                 : loader.AddRow(&block[at]));
+      const char* record = &block[at];
+      if (record_bytes == kDeletionRecordBytes) {
+        PARAMO_RETURN_IF_ERROR(loader.AddDeletion(record));
+      } else if (!erased_[one.table].Contains(RecordHeader::Of(record).key)) {
+        PARAMO_RETURN_IF_ERROR(loader.AddRow(record));
+      }
     }
     return pool_.Advance(block.size());
   };

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "client/snapshot/chunk_pool.h"
+#include "client/snapshot/erased_rows.h"
 #include "client/snapshot/load_plan.h"
 
 namespace paramo::client {
@@ -17,10 +18,12 @@ class Session;
 // The arguments of the constructor outlive the loader. Threads: one.
 class ParallelLoader {
  public:
-  // `manifest` and `tables` have the plan's tables, in the same order.
+  // `manifest`, `tables` and `erased` have the plan's tables, in the same
+  // order.
   ParallelLoader(Cluster& cluster, BlobStore& store,
                  const v1::Manifest& manifest, const v1::LoadPlan& plan,
                  const std::vector<Table>& tables,
+                 const std::vector<ErasedKeySet>& erased,
                  const RestoreOptions& options, absl::Time now);
 
   // Leaves out the first `rounds`, which an earlier process has loaded.
@@ -46,6 +49,7 @@ class ParallelLoader {
   const v1::Manifest& manifest_;
   const v1::LoadPlan& plan_;
   const std::vector<Table>& tables_;
+  const std::vector<ErasedKeySet>& erased_;
   std::vector<LoadRound> rounds_;
   const uint32_t now_seconds_;
   ChunkPool pool_;

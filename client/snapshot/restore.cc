@@ -1,4 +1,6 @@
 // Restore: plan, load staging tables, publish.
+#include "client/snapshot/restore.h"
+
 #include <algorithm>
 #include <cstdint>
 #include <utility>
@@ -164,14 +166,16 @@ void RaiseRowLimits(v1::Manifest& manifest) {
 
 absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
                                      const std::string& url,
-                                     const RestoreOptions& options) {
+                                     const RestoreOptions& options,
+                                     const FinalNames& final_names) {
   PARAMO_RETURN_IF_ERROR(CheckLoadOptions(options));
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
   PARAMO_ASSIGN_OR_RETURN(v1::Manifest manifest,
                           SnapshotRepository(*store).Load(name));
   if (options.keep_rows) RaiseRowLimits(manifest);
   PARAMO_ASSIGN_OR_RETURN(const Date now, FetchClusterDate(cluster));
-  StagedLoad load(cluster, *store, options, now.time);
+  const ErasedRows erased(cluster, manifest, final_names);
+  StagedLoad load(cluster, *store, options, erased, now.time);
   PARAMO_RETURN_IF_ERROR(load.Start());
   if (options.load.part > 0) {
     PARAMO_RETURN_IF_ERROR(load.Assist(manifest));
@@ -183,6 +187,7 @@ absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
   PARAMO_ASSIGN_OR_RETURN(SnapshotInfo info, Summarize(manifest));
   PARAMO_ASSIGN_OR_RETURN(const auto renamed, load.FindRenamed(manifest));
   if (renamed) {
+    PARAMO_RETURN_IF_ERROR(load.DeleteErased(manifest, renamed->ids));
     PARAMO_RETURN_IF_ERROR(staging.PlanCompletion(renamed->all));
     PARAMO_RETURN_IF_ERROR(staging.Publish(renamed->ids, load));
     info.warnings.emplace_back(
@@ -196,6 +201,7 @@ absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
     info.warnings.push_back(std::move(warning));
   }
   if (!options.publish) return info;
+  PARAMO_RETURN_IF_ERROR(load.DeleteErased(manifest, ids));
   // Loading can take hours, in which jobs may have started.
   PARAMO_ASSIGN_OR_RETURN(plan, staging.Plan());
   PARAMO_RETURN_IF_ERROR(ToAbsl(plan.refusal));
@@ -222,10 +228,14 @@ absl::StatusOr<RestorePlan> DryRun(Cluster& cluster, const std::string& name,
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
   PARAMO_ASSIGN_OR_RETURN(v1::Manifest manifest,
                           SnapshotRepository(*store).Load(name));
+  const ErasedRows erased(cluster, manifest, {});
   PARAMO_ASSIGN_OR_RETURN(const RestoreSelection selection,
                           SelectForRestore(options, manifest));
   PARAMO_ASSIGN_OR_RETURN(
       RestorePlan plan, Staging(cluster, manifest, selection, options).Plan());
+  if (plan.refusal.ok()) {
+    plan.refusal = SnapshotStatus("restore", erased.Fetch(manifest).status());
+  }
   plan.warnings.insert(plan.warnings.begin(), manifest.warnings().begin(),
                        manifest.warnings().end());
   const uint64_t own_id = cluster.core().view().map()->cluster_id();
@@ -242,6 +252,16 @@ absl::StatusOr<RestorePlan> DryRun(Cluster& cluster, const std::string& name,
 }
 
 }  // namespace
+
+Result<SnapshotInfo> RestoreForRenaming(Cluster& cluster,
+                                        const std::string& name,
+                                        const std::string& url,
+                                        const RestoreOptions& options,
+                                        const FinalNames& final_names) {
+  return SnapshotResult("restore",
+                        Restore(cluster, name, url, options, final_names));
+}
+
 }  // namespace paramo::client
 
 namespace paramo {
@@ -250,8 +270,7 @@ inline namespace sdk {
 Result<SnapshotInfo> RestoreSnapshot(Cluster& cluster, const std::string& name,
                                      const std::string& url,
                                      const RestoreOptions& options) {
-  return client::SnapshotResult("restore",
-                                client::Restore(cluster, name, url, options));
+  return client::RestoreForRenaming(cluster, name, url, options, {});
 }
 
 Result<RestorePlan> PlanRestore(Cluster& cluster, const std::string& name,

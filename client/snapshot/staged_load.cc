@@ -48,8 +48,13 @@ absl::Status CheckLoadOptions(const RestoreOptions& options) {
 }
 
 StagedLoad::StagedLoad(Cluster& cluster, BlobStore& store,
-                       const RestoreOptions& options, absl::Time now)
-    : cluster_(cluster), store_(store), options_(options), now_(now) {}
+                       const RestoreOptions& options, const ErasedRows& erased,
+                       absl::Time now)
+    : cluster_(cluster),
+      store_(store),
+      options_(options),
+      erased_(erased),
+      now_(now) {}
 
 StagedLoad::~StagedLoad() {
   if (may_drop_) tables_->DropOthers({}).IgnoreError();
@@ -130,6 +135,26 @@ absl::Status StagedLoad::Assist(v1::Manifest& manifest) {
   return LoadRounds(manifest, plan);
 }
 
+absl::Status StagedLoad::DeleteErased(const v1::Manifest& manifest,
+                                      const std::vector<uint32_t>& ids) {
+  absent_.resize(ids.size());
+  v1::LoadPlan plan;
+  for (const uint32_t id : ids) plan.add_tables()->set_staging_id(id);
+  while (true) {
+    PARAMO_ASSIGN_OR_RETURN(auto erased, erased_.Fetch(manifest));
+    if (erased == absent_) return absl::OkStatus();
+    PARAMO_ASSIGN_OR_RETURN(const auto tables, tables_->Open(plan));
+    for (size_t i = 0; i < tables.size(); ++i) {
+      // A table that is published already may have new rows for those keys.
+      if (erased[i] == absent_[i] || !IsStagingTableName(tables[i].name())) {
+        continue;
+      }
+      PARAMO_RETURN_IF_ERROR(DeleteErasedRows(cluster_, tables[i], erased[i]));
+    }
+    absent_ = std::move(erased);
+  }
+}
+
 std::vector<std::string> StagedLoad::WarnOfOtherStages() const {
   if (stage_ == nullptr) return {};
   std::set<std::string> others;
@@ -156,8 +181,10 @@ absl::Status StagedLoad::Finish() {
 absl::Status StagedLoad::LoadRounds(const v1::Manifest& manifest,
                                     const v1::LoadPlan& plan) {
   PARAMO_ASSIGN_OR_RETURN(const std::vector<Table> tables, tables_->Open(plan));
-  ParallelLoader loader(cluster_, store_, manifest, plan, tables, options_,
-                        now_);
+  PARAMO_ASSIGN_OR_RETURN(const auto erased, erased_.Fetch(manifest));
+  if (stage_ == nullptr) absent_ = erased;
+  ParallelLoader loader(cluster_, store_, manifest, plan, tables, erased,
+                        options_, now_);
   if (stage_ != nullptr) loader.Skip(stage_->rounds_done());
   PARAMO_RETURN_IF_ERROR(loader.Verify());
   if (stage_ != nullptr) {

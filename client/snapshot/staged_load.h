@@ -9,6 +9,7 @@
 
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
+#include "client/snapshot/erased_rows.h"
 #include "common/blob/blob_store.h"
 #include "paramo/snapshot.h"
 
@@ -34,7 +35,7 @@ class StagedLoad {
  public:
   // The arguments outlive this object. `now` is the cluster's date.
   StagedLoad(Cluster& cluster, BlobStore& store, const RestoreOptions& options,
-             absl::Time now);
+             const ErasedRows& erased, absl::Time now);
   ~StagedLoad();
   StagedLoad(const StagedLoad&) = delete;
   StagedLoad& operator=(const StagedLoad&) = delete;
@@ -55,6 +56,12 @@ class StagedLoad {
   // The other parts. Reduces `manifest` to the tables that part 0 has chosen.
   absl::Status Assist(v1::Manifest& manifest);
 
+  // Deletes the erased rows that the staging tables may have all the same:
+  // those that were erased during the load, or that other processes have
+  // loaded.
+  absl::Status DeleteErased(const v1::Manifest& manifest,
+                            const std::vector<uint32_t>& ids);
+
   // A mistyped name makes a second stage, which would otherwise go unnoticed.
   std::vector<std::string> WarnOfOtherStages() const;
 
@@ -69,6 +76,8 @@ class StagedLoad {
   Cluster& cluster_;
   BlobStore& store_;
   const RestoreOptions& options_;
+  const ErasedRows& erased_;
+  std::vector<ErasedKeySet> absent_;  // by table, keys known to have no row
   const absl::Time now_;
   std::string prefix_;  // of the client's certificate
   std::unique_ptr<StagingTables> tables_;

@@ -3,6 +3,8 @@
 #include "absl/strings/str_join.h"
 #include "client/cli/cluster_control.h"
 #include "client/cli/commands.h"
+#include "client/cli/commands/limit_effect.h"
+#include "client/cli/commands/table_rows.h"
 #include "client/cli/commands/table_spec.h"
 #include "client/cli/describe.h"
 #include "client/core/control/control.h"
@@ -60,6 +62,40 @@ struct RowLimitFlags {
     if (max_rows >= 0) request.set_max_rows(static_cast<uint64_t>(max_rows));
   }
 };
+
+// Returns no effect for limits that the table has already, or that are looser.
+absl::StatusOr<LimitEffect> EstimateAlteration(
+    const ClusterFlags& flags, const v1::AlterTableRequest& request) {
+  NewRowLimits limits = {request.expire_after_seconds(), request.max_rows()};
+  const auto is_unlimited = [&] {
+    return limits.expire_after_seconds == 0 && limits.max_rows == 0;
+  };
+  if (is_unlimited()) return LimitEffect();
+  ClusterControl control(flags);
+  PARAMO_ASSIGN_OR_RETURN(const auto described,
+                          control.DescribeTable(request.name(), flags.timeout));
+  const v1::TableSpec& old = described->spec();
+  if (old.expire_after_seconds() > 0 &&
+      old.expire_after_seconds() <= limits.expire_after_seconds) {
+    limits.expire_after_seconds = 0;
+  }
+  if (old.max_rows() > 0 && old.max_rows() <= limits.max_rows) {
+    limits.max_rows = 0;
+  }
+  // The coordinator refuses to limit a tensor.
+  if (is_unlimited() || old.has_tensor()) return LimitEffect();
+  const auto estimate = [&]() -> absl::StatusOr<LimitEffect> {
+    PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTo(flags));
+    PARAMO_ASSIGN_OR_RETURN(const Table table,
+                            OpenSparseTable(*cluster, request.name()));
+    return EstimateLimitEffect(*cluster, table, limits);
+  };
+  const absl::StatusOr<LimitEffect> effect = estimate();
+  PARAMO_RETURN_IF_ERROR(Annotate(
+      effect.status(),
+      "could not count the rows that this removes; --yes skips the count"));
+  return *effect;
+}
 
 }  // namespace
 
@@ -198,6 +234,7 @@ int RunTableAlter(const Args& args) {
   int64_t memory_budget = -1;
   GradientFlags gradients;
   RowLimitFlags limits;
+  bool yes = false;
   v1::AlterTableRequest request;
   Config config("paramo table alter", "changes a table's settings");
   config.Positional("table", name, "the table's name");
@@ -217,6 +254,8 @@ int RunTableAlter(const Args& args) {
       .Default("unchanged")
       .FlagOnly();
   limits.AddTo(config);
+  config.Switch("yes", yes, "confirm a limit that deletes most rows")
+      .FlagOnly();
   gradients.AddTo(config);
   flags.AddTo(config);
   config.Check([&]() -> absl::Status {
@@ -246,6 +285,16 @@ int RunTableAlter(const Args& args) {
   config.Example("paramo table alter ads --param lr=0.01");
   config.Example("paramo table alter ads --schedule warmup:500+cosine:10000");
   if (auto status = config.ParseMain(args)) return *status;
+  if (!yes) {
+    const auto effect = EstimateAlteration(flags, request);
+    if (!effect.ok()) return Fail(effect.status());
+    if (effect->deleted > effect->rows / 2) {
+      Fail(absl::InvalidArgumentError(absl::StrCat(
+          "this removes about ", effect->deleted, " of the table's ",
+          effect->rows, " rows for good; repeat it with --yes")));
+      return kExitUsage;
+    }
+  }
   ClusterControl control(flags);
   if (request.has_rule() && request.rule().name().empty()) {
     // Parameters alone are for the rule that the table has.

@@ -4,143 +4,197 @@
 #include <cstddef>
 #include <cstdint>
 #include <cstdio>
+#include <map>
+#include <set>
 #include <string>
+#include <utility>
 #include <vector>
 
-#include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
 #include "client/cli/cluster_control.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/cluster_purge.h"
+#include "client/cli/commands/erasure_scope.h"
 #include "client/cli/commands/table_rows.h"
+#include "client/core/core.h"
+#include "client/snapshot/erased_rows.h"
+#include "common/base/limits.h"
 #include "common/base/log.h"
+#include "common/base/random.h"
 #include "common/base/status.h"
-#include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/snapshot.pb.h"
 
 namespace paramo::cli {
 namespace {
 
-struct Erasure {
-  std::string table;
-  std::vector<uint64_t> keys;
+struct Erasure : ErasureArguments {
   absl::Duration wait = absl::Hours(1);
 };
 
 struct ErasureResult {
-  size_t found = 0;  // of the keys, those that the table held
+  std::vector<std::string> tables;
+  size_t found = 0;  // of the keys, those that a table held
   std::vector<UnpurgedServer> unpurged;
   std::vector<std::string> job_tables;  // which may hold the keys too
-  std::string advice;
 };
 
-// A negative number is the key with the same 64 bits, as in an int64 tensor.
-absl::Status ParseErasedKeys(const std::vector<std::string>& texts,
-                             std::vector<uint64_t>& keys) {
-  keys.clear();
-  for (const std::string& text : texts) {
-    uint64_t key = 0;
-    if (int64_t negative = 0; absl::SimpleAtoi(text, &negative)) {
-      key = static_cast<uint64_t>(negative);
-    } else if (!absl::SimpleAtoi(text, &key)) {
-      return absl::InvalidArgumentError(absl::StrCat(
-          "--key ", Printable(text, 64), ": expected a 64-bit integer"));
+absl::StatusOr<std::set<uint64_t>> FindStoredKeys(const ErasureScope& scope) {
+  std::set<uint64_t> stored;
+  if (scope.keys.empty()) return stored;
+  for (const Table& table : scope.tables) {
+    const auto rows = table.Read(scope.keys);
+    PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
+    for (size_t i = 0; i < scope.keys.size(); ++i) {
+      if (rows->counters[i].count > 0) stored.insert(scope.keys[i]);
     }
-    keys.push_back(key);
-  }
-  return absl::OkStatus();
-}
-
-absl::StatusOr<std::vector<uint64_t>> FindStoredKeys(
-    const Table& table, const std::vector<uint64_t>& keys) {
-  std::vector<uint64_t> stored;
-  if (keys.empty()) return stored;
-  const auto rows = table.Read(keys);
-  PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
-  for (size_t i = 0; i < keys.size(); ++i) {
-    if (rows->counters[i].count > 0) stored.push_back(keys[i]);
   }
   return stored;
 }
 
-absl::Status CheckStillErased(const Table& table,
-                              const std::vector<uint64_t>& keys) {
-  PARAMO_ASSIGN_OR_RETURN(const auto stored, FindStoredKeys(table, keys));
-  if (stored.empty()) return absl::OkStatus();
-  return absl::AbortedError(absl::StrCat(
-      "key ", stored[0],
-      " was written again during the erasure; remove it from the training "
-      "data and repeat this command"));
-}
-
-// The tables of paramo-worker's models that have a row for each feature key.
-constexpr const char* kKeyTableSuffixes[] = {".weight", ".embedding",
-                                             ".key_rows"};
-
-// Returns the tables in which an unfinished job of paramo-worker keeps values
-// of the rows of `table` (docs/formats/model.md).
-std::vector<std::string> FindWorkerJobTables(Cluster& cluster,
-                                             const std::string& table) {
-  std::vector<std::string> names;
-  const auto matches = [&](const char* end) { return table.ends_with(end); };
-  if (std::ranges::none_of(kKeyTableSuffixes, matches)) return names;
-  const std::string prefix = table.substr(0, table.rfind('.'));
-  const std::string suffix = table.substr(prefix.size());
-  names = {prefix + ".uses", prefix + ".use_lists",
-           absl::StrCat(prefix, ".best0", suffix),
-           absl::StrCat(prefix, ".best1", suffix)};
-  std::erase_if(names, [&](const std::string& name) {
-    return !cluster.OpenTable(name).ok();
-  });
-  return names;
-}
-
-// Returns advice if `table` belongs to a built-in model, and the erasure
-// probably missed a row.
-std::string AdviseOnBuiltInModel(Cluster& cluster, const Erasure& erasure,
-                                 size_t found) {
-  const std::string prefix = erasure.table.substr(0, erasure.table.rfind('.'));
-  if (!cluster.OpenTable(prefix + ".schema").ok()) return "";
-  for (const char* suffix : kKeyTableSuffixes) {
-    const auto other = cluster.OpenTable(prefix + suffix);
-    if (!other.ok()) continue;
-    const auto stored = FindStoredKeys(*other, erasure.keys);
-    if (!stored.ok() || stored->empty()) continue;
-    return absl::StrCat("table ", Printable(other->name()), " also holds key ",
-                        stored->front(), "; erase the keys there too");
+absl::Status CheckStillErased(const Erasure& erasure,
+                              const ErasureScope& scope) {
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, FindStoredKeys(scope));
+  for (size_t i = 0; i < scope.keys.size(); ++i) {
+    if (!stored.contains(scope.keys[i])) continue;
+    return absl::AbortedError(absl::StrCat(
+        "key ", Printable(erasure.keys[i]),
+        " was written again during the erasure; remove it from the training "
+        "data and repeat this command"));
   }
-  return found == erasure.keys.size()
-             ? ""
-             : "the keys of a built-in model are hashes; in Python, "
-               "paramo.feature_key(COLUMN, VALUE) returns the key of a value";
+  return absl::OkStatus();
+}
+
+// The entries that one command adds to the cluster's record of erased keys.
+class ErasureEntries {
+ public:
+  ErasureEntries(Cluster& cluster, const ErasureScope& scope,
+                 client::Control& control, absl::Duration timeout)
+      : scope_(scope),
+        control_(control),
+        timeout_(timeout),
+        cluster_id_(cluster.core().view().map()->cluster_id()) {
+    for (size_t i = 0; i < scope.keys.size(); ++i) {
+      if (i % kKeysPerErasureMax == 0) AddEntry();
+      entries_.back().add_hashes(
+          client::HashErasedKey(cluster_id_, scope.keys[i]));
+    }
+  }
+
+  // A repeated call gives the entries a later date.
+  absl::Status Store() {
+    for (const v1::ErasedKeys& entry : entries_) {
+      PARAMO_RETURN_IF_ERROR(
+          ExplainOldCoordinator(control_.RecordErasedKeys(entry, timeout_)));
+    }
+    return absl::OkStatus();
+  }
+
+  // Returns the keys that earlier commands have erased from the scope's tables.
+  absl::StatusOr<client::ErasedKeySet> FetchEarlier() {
+    v1::ListErasedKeysRequest request;
+    for (const Table& table : scope_.tables) {
+      request.add_tables(table.name());
+      request.add_table_ids(table.info().id);
+    }
+    const auto reply = control_.ListErasedKeys(request, timeout_);
+    PARAMO_RETURN_IF_ERROR(ExplainOldCoordinator(reply.status()));
+    std::vector<uint64_t> hashes;
+    for (const v1::ErasedKeys& entry : (*reply)->erasures()) {
+      hashes.insert(hashes.end(), entry.hashes().begin(), entry.hashes().end());
+    }
+    return client::ErasedKeySet(cluster_id_, std::move(hashes));
+  }
+
+ private:
+  static absl::Status ExplainOldCoordinator(const absl::Status& status) {
+    if (!absl::IsUnimplemented(status)) return status;
+    return absl::FailedPreconditionError(
+        "a coordinator of 0.10.0 cannot record erased keys, so a restore would "
+        "bring their rows back; upgrade the coordinators first");
+  }
+
+  void AddEntry() {
+    v1::ErasedKeys& entry = entries_.emplace_back();
+    entry.set_id(MakeRandomId());
+    for (const std::string& name : scope_.names) entry.add_tables(name);
+    for (const Table& table : scope_.tables) {
+      entry.add_table_ids(table.info().id);
+    }
+  }
+
+  const ErasureScope& scope_;
+  client::Control& control_;
+  const absl::Duration timeout_;
+  const uint64_t cluster_id_;
+  std::vector<v1::ErasedKeys> entries_;
+};
+
+// A number is a hashed key of the model if it has a row, or has been erased.
+absl::Status CheckNoRawIds(const Erasure& erasure, const ErasureScope& scope,
+                           const std::set<uint64_t>& stored,
+                           ErasureEntries& entries) {
+  if (!scope.may_be_raw_ids) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const auto earlier, entries.FetchEarlier());
+  for (size_t i = 0; i < scope.keys.size(); ++i) {
+    if (stored.contains(scope.keys[i]) || earlier.Contains(scope.keys[i])) {
+      continue;
+    }
+    return absl::InvalidArgumentError(absl::StrCat(
+        "nothing was erased: the keys of a built-in model are hashes, and ",
+        Printable(erasure.keys[i]),
+        " is not one of them; to erase a value of the data, add --column "
+        "NAME"));
+  }
+  return absl::OkStatus();
+}
+
+absl::StatusOr<std::vector<UnpurgedServer>> PurgeTables(
+    client::Control& control, const ErasureScope& scope,
+    const PurgeTimes& times) {
+  std::map<uint32_t, UnpurgedServer> by_id;
+  for (const Table& table : scope.tables) {
+    PARAMO_ASSIGN_OR_RETURN(const auto servers,
+                            PurgeCluster(control, table.info().id, times));
+    for (const UnpurgedServer& server : servers) {
+      by_id.emplace(server.id, server);
+    }
+  }
+  std::vector<UnpurgedServer> unpurged;
+  unpurged.reserve(by_id.size());
+  for (const auto& [id, server] : by_id) unpurged.push_back(server);
+  return unpurged;
 }
 
 absl::StatusOr<ErasureResult> EraseKeys(const Erasure& erasure,
                                         const ClusterFlags& flags) {
   ClusterControl control(flags);
-  PARAMO_ASSIGN_OR_RETURN(const auto described,
-                          control.DescribeTable(erasure.table, flags.timeout));
-  if (described->spec().has_tensor()) {
-    return absl::InvalidArgumentError(
-        absl::StrCat(Printable(erasure.table),
-                     " is a dense tensor, which has no keys to erase"));
-  }
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTo(flags));
-  const auto table = cluster->OpenTable(erasure.table);
-  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
-  PARAMO_ASSIGN_OR_RETURN(const auto stored,
-                          FindStoredKeys(*table, erasure.keys));
-  if (!erasure.keys.empty()) {
-    PARAMO_RETURN_IF_ERROR(FromClient(table->Delete(erasure.keys).status()));
+  PARAMO_ASSIGN_OR_RETURN(const ErasureScope scope,
+                          FindErasureScope(*cluster, erasure));
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, FindStoredKeys(scope));
+  ErasureEntries entries(*cluster, scope, control, flags.timeout);
+  PARAMO_RETURN_IF_ERROR(CheckNoRawIds(erasure, scope, stored, entries));
+  PARAMO_RETURN_IF_ERROR(entries.Store());
+  ErasureResult result;
+  for (const Table& table : scope.tables) {
+    result.tables.push_back(table.name());
+    if (scope.keys.empty()) continue;
+    PARAMO_RETURN_IF_ERROR(FromClient(table.Delete(scope.keys).status()));
   }
-  auto unpurged = PurgeCluster(control, described->id(),
-                               {.call = flags.timeout, .total = erasure.wait});
+  auto unpurged = PurgeTables(control, scope,
+                              {.call = flags.timeout, .total = erasure.wait});
+  // A snapshot may have been cut between the first date and the deletion.
+  const absl::Status dated = entries.Store();
   PARAMO_RETURN_IF_ERROR(
       Annotate(unpurged.status(),
                "the rows are deleted, but files may still hold them"));
-  PARAMO_RETURN_IF_ERROR(CheckStillErased(*table, erasure.keys));
-  return ErasureResult{stored.size(), *unpurged,
-                       FindWorkerJobTables(*cluster, erasure.table),
-                       AdviseOnBuiltInModel(*cluster, erasure, stored.size())};
+  PARAMO_RETURN_IF_ERROR(dated);
+  PARAMO_RETURN_IF_ERROR(CheckStillErased(erasure, scope));
+  result.found = stored.size();
+  result.unpurged = *std::move(unpurged);
+  result.job_tables = FindWorkerJobTables(*cluster, scope);
+  return result;
 }
 
 int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
@@ -161,9 +215,6 @@ int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
                      ? "finish the job, or drop that table"
                      : "erase them there too");
   }
-  if (!result.advice.empty()) {
-    std::fprintf(stderr, "paramo: %s\n", result.advice.c_str());
-  }
   if (!complete) return kExitFailure;
   const std::string found = absl::StrCat("keys that had a row: ", result.found,
                                          " of ", erasure.keys.size(), "\n");
@@ -171,12 +222,16 @@ int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
       flags,
       absl::StrCat(
           erasure.keys.empty() ? "" : found, "erased the deleted rows of ",
-          Printable(erasure.table),
+          absl::StrJoin(result.tables, " and "),
           " from the files of all running servers\n"
           "They remain in versions, snapshots, exports and copies made before "
           "now.\nThe next version or snapshot shares no file of this table "
           "with those,\nso make one and then delete the older ones "
-          "(docs/serve/erasing.md)."),
+          "(docs/serve/erasing.md).\n",
+          erasure.keys.empty() ? "A restore of those brings back every row "
+                                 "that --key has not named."
+                               : "A resume, branch or restore in this cluster "
+                                 "leaves these keys out."),
       {{"table", erasure.table},
        {"keys", erasure.keys.size()},
        {"found", result.found},
@@ -188,12 +243,17 @@ int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
 int RunTableErase(const Args& args) {
   ClusterFlags flags;
   Erasure erasure;
-  std::vector<std::string> keys;
   Config config("paramo table erase",
                 "permanently removes deleted rows from the servers' files");
-  config.Positional("table", erasure.table, "the table's name");
-  config.Texts("key", keys, "delete this key first; repeatable")
-      .Unit("INTEGER")
+  config.Positional("table", erasure.table,
+                    "the table's name, or with --column the model's");
+  config.Texts("key", erasure.keys, "delete this key for good; repeatable")
+      .Unit("KEY")
+      .FlagOnly();
+  config
+      .Text("column", erasure.column,
+            "the keys are values of this column of a built-in model")
+      .Unit("NAME")
       .FlagOnly();
   config
       .Duration("wait", erasure.wait,
@@ -201,8 +261,14 @@ int RunTableErase(const Args& args) {
                 "how long the servers may take")
       .FlagOnly();
   flags.AddTo(config);
-  config.Check([&] { return ParseErasedKeys(keys, erasure.keys); });
+  config.Check([&]() -> absl::Status {
+    if (erasure.column.empty()) return ParseErasedKeys(erasure.keys).status();
+    if (!erasure.keys.empty()) return absl::OkStatus();
+    return absl::InvalidArgumentError(
+        "--column needs a value; add --key VALUE");
+  });
   config.Example("paramo table erase users --key 1042 --key 77");
+  config.Example("paramo table erase clicks --column user --key alice");
   if (auto status = config.ParseMain(args)) return *status;
   const auto result = EraseKeys(erasure, flags);
   return result.ok() ? ShowErasure(erasure, flags, *result)

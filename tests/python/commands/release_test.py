@@ -171,6 +171,23 @@ def test_only_a_day_after_a_bad_one_loads_a_version(name):
     assert "loading it" in day()
 
 
+def test_an_undo_keeps_an_erased_key_out(local, cluster, name):
+    def has_row():
+        key = paramo.feature_key("item", "gone")
+        return cluster.table(f"{name}.weight").read([key]).state["count"][0] > 0
+
+    write_job(name)
+    write_day(1, last_line="1,0.5,gone\n" * 20)
+    day()
+    assert has_row()
+    write_day(2, joined=0.2)
+    day(status=NOT_PROMOTED)
+    cli(local, "table", "erase", name, "--column=item", "--key=gone")
+    write_day(2)
+    assert "loading it" in day()
+    assert not has_row()
+
+
 def test_a_changed_rate_applies_also_after_an_undo(cluster, name):
     def rate():
         return cluster.models.show(name)["entries"]["weight"]["rule_params"]

@@ -7,6 +7,7 @@ import re
 import paramo
 import pytest
 from support import young_cluster
+from support.snapshots import cli
 
 torch = pytest.importorskip("torch", minversion="2.5")
 import paramo.torch as remote  # noqa: E402
@@ -88,6 +89,17 @@ def test_a_load_removes_the_rows_that_came_later(
         found = cluster.table(f"{name}-rows").scan()
         assert {x for batch in found for x in batch.keys} == {3, 1 << 40}
         run.train(2, 3).assert_equals(plain_after(0, 2, 3))
+
+
+@pytest.mark.parametrize("kind", ["snapshots"], indirect=True)
+def test_a_load_leaves_out_an_erased_row(start, cluster, address, name):
+    with start() as run:
+        saved = run.train(0).save()
+        erase = "table", "erase", f"{name}-rows", "--key=3"
+        cli(None, *erase, f"--address={address}")
+        run.load(saved)
+        found = cluster.table(f"{name}-rows").scan()
+        assert {x for batch in found for x in batch.keys} == {1 << 40}
 
 
 @pytest.mark.parametrize(
