@@ -19,6 +19,7 @@ paramo_library(client/cli COLD
     local/dev_directory.cc local/janitor.cc local/local_cluster.cc local/process.cc local/start_watch.cc
     commands/cluster_resolve.cc commands/recovery_calls.cc
     commands/cluster_losses.cc commands/cluster_purge.cc commands/table_drop.cc commands/table_erase.cc
+    commands/erasure_scope.cc commands/limit_effect.cc
     command_list.cc command_reference.cc terminal.cc commands/completion.cc commands/wait.cc
     readiness.cc commands/run_wait.cc
     commands/history.cc limits/quota.cc limits/rebuild_limit.cc snapshot/progress.cc snapshot/stages.cc
@@ -26,6 +27,6 @@ paramo_library(client/cli COLD
        paramo::client_core paramo::client_federated paramo::client_model paramo::client_snapshot paramo::common_tls
        paramo::client_include paramo::client_serving paramo::common_health
   PRIVATE_DEPS paramo::proto paramo::proto_etcd nlohmann_json::nlohmann_json absl::cleanup
-               paramo::common_tensor_file paramo::common_text ZLIB::ZLIB)
+               paramo::common_model paramo::common_tensor_file paramo::common_text ZLIB::ZLIB)
 paramo_binary(paramo SOURCES paramo_main.cc DEPS paramo::client_cli)
 paramo_start_quickly(paramo)

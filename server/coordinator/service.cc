@@ -265,19 +265,18 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
 
   Reactor* ListJobs(Context* context, const v1::ListJobsRequest* request,
                     v1::ListJobsReply* reply) override {
-    return Run("ListJobs", context, request,
-               [=](Core& core, absl::Duration now, Core::Done done) {
-                 core.ListJobs(
-                     *request, reply, now, [=](const absl::Status& status) {
-                       KeepInScope(CallerOf(*context), *reply->mutable_jobs());
-                       KeepInScope(CallerOf(*context),
-                                   *reply->mutable_federations());
-                       if (request->has_finished_max()) {
-                         health::OmitOldJobs(request->finished_max(), *reply);
-                       }
-                       done(status);
-                     });
-               });
+    return Run(
+        "ListJobs", context, request,
+        [=](Core& core, absl::Duration now, Core::Done done) {
+          core.ListJobs(*request, reply, now, [=](const absl::Status& status) {
+            KeepInScope(CallerOf(*context), *reply->mutable_jobs());
+            KeepInScope(CallerOf(*context), *reply->mutable_federations());
+            if (request->has_finished_max()) {
+              health::OmitOldJobs(request->finished_max(), *reply);
+            }
+            done(status);
+          });
+        });
   }
 
   Reactor* ListQuotas(Context* context, const v1::ListQuotasRequest* request,
@@ -380,15 +379,36 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
   Reactor* ListSchedules(Context* context,
                          const v1::ListSchedulesRequest* request,
                          v1::ListSchedulesReply* reply) override {
-    return Run(
-        "ListSchedules", context, request,
-        [=](Core& core, absl::Duration now, Core::Done done) {
-          core.ListSchedules(*request, reply, now, [=](const absl::Status& end) {
-            KeepInScope(CallerOf(*context), *reply->mutable_schedules());
-            KeepInScope(CallerOf(*context), *reply->mutable_version_usage());
-            done(end);
-          });
-        });
+    return Run("ListSchedules", context, request,
+               [=](Core& core, absl::Duration now, Core::Done done) {
+                 core.ListSchedules(
+                     *request, reply, now, [=](const absl::Status& end) {
+                       KeepInScope(CallerOf(*context),
+                                   *reply->mutable_schedules());
+                       KeepInScope(CallerOf(*context),
+                                   *reply->mutable_version_usage());
+                       done(end);
+                     });
+               });
+  }
+  Reactor* RecordErasedKeys(Context* context, const v1::ErasedKeys* request,
+                            v1::RecordErasedKeysReply*) override {
+    return Run("RecordErasedKeys", context, request,
+               [=, this](Core& core, absl::Duration, Core::Done done) {
+                 const absl::Time date = parts_.dates.calendar().Now().time;
+                 core.RecordErasedKeys(*request, date, std::move(done));
+               });
+  }
+  Reactor* ListErasedKeys(Context* context,
+                          const v1::ListErasedKeysRequest* request,
+                          v1::ListErasedKeysReply* reply) override {
+    const auto call = [=](Core& core, absl::Duration now,
+                          const Core::Done& done) {
+      core.ListErasedKeys(*request, reply, now, [=](const absl::Status& end) {
+        done(end.ok() ? CheckErasuresInScope(CallerOf(*context), *reply) : end);
+      });
+    };
+    return Run("ListErasedKeys", context, request, call);
   }
   Reactor* PublishRestore(Context* context,
                           const v1::PublishRestoreRequest* request,
