@@ -165,6 +165,7 @@ absl::Status Core::LoadCluster(
   options.shard_count = cluster.shard_count();
   options.servers_expected = options_.servers_expected;
   options.replicas = cluster.replicas();
+  options.adds_second_replica = !cluster.replicas_are_chosen();
   options.balance_after = options_.balance_after;
   options.restart_grace = options_.restart_grace;
   options.crash_grace = options_.crash_grace;
@@ -327,6 +328,7 @@ absl::Status Core::Restore(const v1::ClusterState& state, absl::Duration now) {
 absl::Status Core::Commit(absl::Duration now) {
   jobs_.StoreChangedData();
   RecordLosses(membership_->TakeLosses(), now);
+  RecordReplicas();
   // Reserved ids are published too, so that servers notice when they are lost.
   const bool publish = suspension().ok() && (changes_.state_changed() ||
                                              !changes_.reservations().empty());
@@ -536,6 +538,17 @@ void Core::RecordLosses(const std::vector<ShardLoss>& losses,
   catalogue_->FillState(&tables);
   records_.AddLosses(losses, tables, options_.read_date(), now,
                      membership_->evidence());
+  PublishCluster();
+}
+
+void Core::RecordReplicas() {
+  const uint32_t replicas = membership_->replica_sets().replicas();
+  if (replicas == cluster_->replicas()) return;
+  LogInfo(
+      "the servers have room, so each shard gets %d replicas; --replicas sets "
+      "another number",
+      replicas);
+  cluster_->set_replicas(replicas);
   PublishCluster();
 }
 

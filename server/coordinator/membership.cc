@@ -28,6 +28,7 @@ ReplicaSetsOptions SetsOptions(const MembershipOptions& options) {
   ReplicaSetsOptions sets;
   sets.shard_count = options.shard_count;
   sets.replicas = options.replicas;
+  sets.adds_second_replica = options.adds_second_replica;
   sets.servers_expected = options.servers_expected;
   sets.balance_after = options.balance_after;
   sets.restart_grace = options.restart_grace;
@@ -42,6 +43,13 @@ ReplicaSetsOptions SetsOptions(const MembershipOptions& options) {
 
 uint32_t WholeMilliseconds(absl::Duration time) {
   return static_cast<uint32_t>(absl::ToInt64Milliseconds(time));
+}
+
+// Empty if the server has no --host-id and cannot read its kernel's boot id.
+std::string ReadServerHost(const std::string& host_id,
+                           const v1::LocalDate& date) {
+  if (!host_id.empty()) return Printable(host_id);
+  return date.host() == 0 ? "" : absl::StrFormat("%016x", date.host());
 }
 
 std::set<ShardId> ReservedShards(const v1::Server& server) {
@@ -102,7 +110,7 @@ absl::Status Membership::LoadServer(absl::string_view value) {
   server->clear_out_of_reach();  // until it is known
   sets_.LoadServer(server->id(), server->drained(), server->copyset(),
                    server->share_percent());
-  sets_.SetZone(server->id(), server->zone());
+  sets_.SetZone(server->id(), server->zone(), server->host());
   servers_[server->id()] = std::move(server);
   return absl::OkStatus();
 }
@@ -149,7 +157,7 @@ void Membership::MarkOldServersDown(absl::Duration now) {
 void Membership::ServerUp(const v1::Server& server, absl::Duration now,
                           uint64_t continues, uint64_t capacity_bytes) {
   sets_.ExpectStorage(server.id(), ReadByteCount(capacity_bytes), now);
-  sets_.SetZone(server.id(), server.zone());
+  sets_.SetZone(server.id(), server.zone(), server.host());
   sets_.evidence().NoteStart(server.id(), ReadClaimedLosses(server));
   warned_outdated_.erase(server.id());
   sets_.ServerUp(
@@ -180,7 +188,8 @@ absl::Status Membership::CheckIdentity(
       servers_.upper_bound(request.server_id()) != servers_.end()) {
     return absl::FailedPreconditionError(absl::StrCat(
         "server ", request.server_id(), " is no longer in the list of ",
-        "servers, which forgets drained ones when it is full; use an empty data directory"));
+        "servers, which forgets drained ones when it is full; use an empty "
+        "data directory"));
   }
   if (known == nullptr || request.cluster_id() == 0) {
     return absl::FailedPreconditionError(absl::StrCat(
@@ -236,6 +245,7 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   server->set_damage(Printable(request.damage(), kDamageBytesMax));
   server->set_name(request.name());
   server->set_zone(request.zone());
+  server->set_host(ReadServerHost(request.host_id(), request.date()));
   FillFormerIncarnations(request, sets_.sets(), *server);
   server->clear_stopping();
   if (server->replaced_by() != 0) {  // its disk was not lost after all
@@ -432,6 +442,16 @@ void Membership::SetReach(const std::map<ServerLife, Reach>& reach,
   }
 }
 
+// The entry lacks the host if the last release has registered the server.
+void Membership::NoteHost(const v1::HeartbeatRequest& beat) {
+  v1::Server& server = *servers_.at(beat.server_id());
+  if (!server.host().empty()) return;
+  server.set_host(ReadServerHost(beat.host_id(), beat.date()));
+  if (server.host().empty()) return;
+  Store(server);
+  sets_.SetZone(server.id(), server.zone(), server.host());
+}
+
 void Membership::NoteDamage(uint32_t id, const v1::DamageReport& report) {
   v1::Server& server = *servers_.at(id);
   if (std::ranges::equal(server.damaged_shards(), report.shards()) ||
@@ -450,6 +470,7 @@ void Membership::NoteDamage(uint32_t id, const v1::DamageReport& report) {
 
 void Membership::OnReports(const v1::HeartbeatRequest& beat,
                            absl::Duration now) {
+  NoteHost(beat);
   if (beat.stopping()) MarkStopping(beat.server_id());
   if (beat.has_storage()) {
     sets_.SetStorage(beat.server_id(), ReadStorageNews(beat.storage()));
@@ -681,7 +702,7 @@ void Membership::FillState(v1::ClusterState* state) const {
   state->set_cluster_id(options_.cluster_id);
   state->set_cluster_incarnation(options_.cluster_incarnation);
   state->set_shard_count(options_.shard_count);
-  state->set_replicas(options_.replicas);
+  state->set_replicas(sets_.replicas());
   v1::FailureDetection& times = *state->mutable_failure_detection();
   times.set_heartbeat_interval_ms(WholeMilliseconds(options_.times.heartbeat));
   times.set_failure_timeout_ms(WholeMilliseconds(options_.times.failure));

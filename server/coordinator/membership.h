@@ -36,9 +36,10 @@ struct MembershipOptions {
   uint64_t cluster_incarnation = 0;
   uint32_t shard_count = 0;
   uint32_t servers_expected = 1;
-  uint32_t replicas = 1;         // of a shard
-  uint32_t min_insync = 1;       // fewer: pulls only
-  absl::Duration balance_after;  // as in ReplicaSetsOptions
+  uint32_t replicas = 1;             // of a shard
+  bool adds_second_replica = false;  // as in ReplicaSetsOptions
+  uint32_t min_insync = 1;           // fewer: pulls only
+  absl::Duration balance_after;      // as in ReplicaSetsOptions
   absl::Duration restart_grace = absl::ZeroDuration();  // likewise
   absl::Duration crash_grace = absl::ZeroDuration();    // likewise
   FailureTimes times = {};
@@ -146,6 +147,7 @@ class Membership {
   void WarnOfShardCount();
   void MarkStopping(uint32_t id);
   void DrainReplaced(const std::string& name);
+  void NoteHost(const v1::HeartbeatRequest& beat);
   void NoteDamage(uint32_t id, const v1::DamageReport& report);
   void TellIfItWaits(const ReplicaNews& news);
   void WarnIfOutdated(const ReplicaNews& news);
@@ -172,7 +174,7 @@ class Membership {
   PendingMoves moves_;  // as published
   bool has_warned_of_shards_ = false;
   std::set<uint32_t> warned_outdated_;  // servers, since they registered
-  bool alarmed_ = false;       // safe mode was told
+  bool alarmed_ = false;                // safe mode was told
   // Shards that wait for its end, which was told, with their epoch then.
   std::map<ShardId, uint64_t> waiting_;
 };

@@ -403,6 +403,7 @@ absl::Status Server::Parts::Join() {
   joining.metrics_address = metrics_address;
   joining.name = options.name;
   joining.zone = options.zone;
+  joining.host_id = options.host_id;
   joining.restored = storage.restored();
   joining.incarnation = storage.data_dir().incarnation();
   joining.cluster_id = storage.data_dir().cluster_id();

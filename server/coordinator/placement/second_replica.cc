@@ -38,6 +38,10 @@ bool HasRoomForSecondReplica(const ClusterFacts& facts, const Zones& zones,
     if (!HasOnlyOneReplica(facts, shard)) return false;
   }
   RoomLedger ledger(facts, {}, /*forgets_copies=*/false);
+  // With two replicas, a crowded server may have nobody to give its shards to.
+  for (const uint32_t id : servers) {
+    if (facts.Of(id).IsFull() || ledger.ComputeShortfall(id) > 0) return false;
+  }
   std::map<uint64_t, int64_t> added_by_host;
   for (ShardId shard = 0; shard < facts.sets.size(); ++shard) {
     const std::optional<uint32_t> id =

@@ -69,6 +69,7 @@ struct Cluster {
       server.set_address(absl::StrCat("s", id));
       server.set_status(v1::SERVER_STATUS_UP);
       server.set_zone(absl::StrCat("z", id));
+      server.set_host(absl::StrCat("h", id));
       shard.add_in_sync()->set_server(id);
       seen.processes.push_back(
           {.address = server.address(),
@@ -333,6 +334,7 @@ TEST(HealthChecks, WhatIsNotReportedGetsNoVerdict) {
   cluster.seen.processes[0].metrics = {{"paramo_coordinator_state_version", 1},
                                        {kAge, NAN}};  // no snapshot yet
   for (const int id : {1, 2, 3}) cluster.server(id).clear_zone();
+  for (const int id : {1, 2, 3}) cluster.server(id).set_host("h");
   cluster.seen.schedules.clear();
   cluster.seen.jobs.clear();
   for (const int id : {1, 2, 3}) cluster.seen.processes[id].metrics.clear();

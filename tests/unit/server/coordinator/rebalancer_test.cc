@@ -131,6 +131,14 @@ TEST_F(RebalancerTest, TheSecondReplicaWaitsUntilAllShardsHaveRoom) {
   EXPECT_EQ(fleet.sets().replicas(), 2);
 }
 
+TEST_F(RebalancerTest, ALargeServerRelievesACrowdedOneInsteadOfCopyingIt) {
+  sim::DiskFleet& fleet = StartGrowing(26);
+  fleet.Add(99 * kShard, "", "b");
+  ExpectWhole();
+  EXPECT_EQ(fleet.sets().replicas(), 1);
+  EXPECT_LE(fleet.CountHeld(1), 12);
+}
+
 TEST_F(RebalancerTest, ServersThatMayShareADiskCountItsFreeSpaceOnce) {
   sim::DiskFleet& fleet = StartGrowing(40);
   for (int i = 0; i < 2; ++i) fleet.Add(19 * kShard, "", "a");
