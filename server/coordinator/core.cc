@@ -219,6 +219,9 @@ absl::Status Core::LoadEntry(const std::string& key, const std::string& value) {
   if (absl::StartsWith(key, Schedules::kKeyPrefix)) {
     return schedules_.Load(value);
   }
+  if (key.starts_with(ErasedKeyRecord::kKeyPrefix)) {
+    return erased_keys_.Load(value);
+  }
   if (key.starts_with("altered_admission/")) {  // obsolete, in older stores
     changes_.Delete(key);
     return absl::OkStatus();
