@@ -1,7 +1,6 @@
 #include "common/store/rocks_internal.h"
 
 #include <exception>
-#include <filesystem>
 #include <memory>
 #include <system_error>
 

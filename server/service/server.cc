@@ -252,6 +252,7 @@ void Server::Parts::ReportStartup() {
   listening.connections.per_peer = options.connections_per_peer_max;
   listening.receive_bytes_max = options.receive_bytes_max;
   listening.tls = options.tls;
+  listening.users = options.users;
   startup_reporter = std::make_unique<StartupReporter>(storage.progress(),
                                                        std::move(listening));
   loading_reporter = std::make_unique<LoadingReporter>(
@@ -349,6 +350,7 @@ absl::Status Server::Parts::Listen() {
   listening.shm = shm.get();
   listening.metrics = &metrics;
   listening.tls = options.tls;
+  listening.users = options.users;
   startup_reporter->StopListening();
   PARAMO_ASSIGN_OR_RETURN(data_server, DataServer::Start(std::move(listening)));
   PARAMO_ASSIGN_OR_RETURN(Address bound, ParseAddress(options.listen));

@@ -72,8 +72,7 @@ std::string FormatReopenCommand(const DevOptions& options,
   if (cluster.replicas != 0) {
     absl::StrAppend(&command, " --replicas ", cluster.replicas);
   }
-  if (cluster.port != 0)
-    absl::StrAppend(&command, " --listen ", options.listen);
+  if (cluster.port != 0) command += " --listen " + options.listen;
   if (cluster.tls) command += " --tls";
   return command;
 }

@@ -64,6 +64,8 @@ Acceptor::Acceptor(std::vector<Listening> listening, Connections::Limits limits,
                                {{"reason", "total_limit"}})),
       other_user_(metrics.AddCounter(kRefusedName, kRefusedHelp,
                                      {{"reason", "other_user"}})),
+      unknown_user_(metrics.AddCounter(kRefusedName, kRefusedHelp,
+                                       {{"reason", "unknown_user"}})),
       failures_(metrics.AddCounter(
           "paramo_accept_failures_total",
           "Times that a connection had to wait for a free descriptor.")) {
@@ -150,7 +152,7 @@ void Acceptor::Admit(int listener, Descriptor fd,
       user != UserCheck::Verdict::kAllowed) {
     refused_->Add(std::move(fd), SteadyClock().Now());
     // An unknown peer is mostly a probe of the port that has already left.
-    if (user == UserCheck::Verdict::kUnknown) return;
+    if (user == UserCheck::Verdict::kUnknown) return unknown_user_.Add();
     return Refuse(other_user_, "it is another local user's (--allow-group)",
                   from);
   }

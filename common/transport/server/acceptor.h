@@ -69,6 +69,7 @@ class Acceptor {
   Counter& peer_full_;
   Counter& full_;
   Counter& other_user_;
+  Counter& unknown_user_;
   Counter& failures_;
 };
 

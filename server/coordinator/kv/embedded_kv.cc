@@ -5,8 +5,6 @@
 // transaction is bound by the disk's sync, so finer locks would buy nothing.
 #include "server/coordinator/kv/embedded_kv.h"
 
-#include <filesystem>
-
 #include <rocksdb/table.h>
 
 #include "absl/strings/match.h"

@@ -9,8 +9,8 @@ import json
 import os
 import re
 import subprocess
-import tempfile
 import sys
+import tempfile
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

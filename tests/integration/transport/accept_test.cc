@@ -29,6 +29,7 @@ class AcceptTest : public ::testing::Test {
     options.handler = Echo;
     options.metrics = &metrics_;
     options.connections = limits;
+    options.users = users_;
     server_ = StartServer(std::move(options));
   }
   void Connect(Peers& peers, const char* source) {
@@ -49,6 +50,7 @@ class AcceptTest : public ::testing::Test {
   }
 
   MetricsRegistry metrics_;
+  AllowedUsers users_;
   std::unique_ptr<DataServer> server_;
 };
 
@@ -168,6 +170,7 @@ size_t OpenDescriptors() {
 
 // gRPC leaves open what it is handed once it stops; nothing may be.
 TEST_F(AcceptTest, StoppingAmidConnectionsLeaksNone) {
+  users_.everyone = true;  // so that closed connections are handed over too
   Start({});
   server_.reset();
   const size_t before = OpenDescriptors();
