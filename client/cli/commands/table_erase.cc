@@ -238,6 +238,19 @@ int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
        {"retired_servers", result.unpurged.size()}});
 }
 
+// Config splits a repeatable flag at commas, which would erase other values.
+absl::Status CheckNoCommaInValues(const Args& args) {
+  for (size_t i = 0; i < args.size(); ++i) {
+    const bool is_value =
+        args[i].starts_with("--key=") || (i > 0 && args[i - 1] == "--key");
+    if (!is_value || args[i].find(',') == std::string::npos) continue;
+    return absl::InvalidArgumentError(
+        "with --column, a --key cannot have a comma; repeat --key for several "
+        "values, or erase the hash that paramo.feature_key returns");
+  }
+  return absl::OkStatus();
+}
+
 }  // namespace
 
 int RunTableErase(const Args& args) {
@@ -263,7 +276,7 @@ int RunTableErase(const Args& args) {
   flags.AddTo(config);
   config.Check([&]() -> absl::Status {
     if (erasure.column.empty()) return ParseErasedKeys(erasure.keys).status();
-    if (!erasure.keys.empty()) return absl::OkStatus();
+    if (!erasure.keys.empty()) return CheckNoCommaInValues(args);
     return absl::InvalidArgumentError(
         "--column needs a value; add --key VALUE");
   });

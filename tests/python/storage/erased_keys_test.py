@@ -155,6 +155,7 @@ def test_a_built_in_model_is_erased_by_value(
     for arguments, message in [
         ([tables[0], "--key=43"], "add --column"),
         ([name, "--column=usr", "--key=43"], "it has user"),
+        ([name, "--column=user", "--key", "43,44"], "a comma"),
         ([name, "--column=user"], "add --key"),
         (["nobody", "--column=user", "--key=43"], "is not one"),
     ]:
