@@ -44,6 +44,7 @@ absl::StatusOr<ModelSchema> RebuildSchema(const JobFile& job) {
       "the model has no schema, so the statistics for data.scaling are "
       "computed from %s, which must not have changed since training",
       job.data_file);
+  schema.format.has_first_layout = true;
   const auto data =
       LoadLabelledData({job.data_file, job.test_file, job.cache_dir,
                         /*one_site=*/false, job.threads},

@@ -72,9 +72,8 @@ absl::Status PreflightExamples(JobFile job) {
     PARAMO_ASSIGN_OR_RETURN(tests,
                             PreflightFiles("data.test_file", job.test_file));
   }
-  PARAMO_ASSIGN_OR_RETURN(
-      const auto files,
-      FindTrainingFiles(job.data_file, job.continues() ? job.test_file : ""));
+  PARAMO_ASSIGN_OR_RETURN(const auto files,
+                          FindTrainingFiles(job.data_file, job.test_file));
   // A pipe has size 0. If columns may be absent, the stored model has a say in
   // what the patterns match.
   if (std::ranges::all_of(

@@ -233,6 +233,16 @@ class ScoredPiece final : public ExamplePiece {
   absl::Status refusal_;
 };
 
+// Returns a count for each multi-valued column.
+std::vector<uint64_t> CountUnseenItems(const Prediction& all) {
+  std::vector<uint64_t> counts(all.format.multi_valued.size());
+  const size_t first = all.format.fields() - counts.size();
+  for (size_t c = 0; c < counts.size(); ++c) {
+    counts[c] = all.scorer.unseen().unseen(static_cast<uint32_t>(first + c));
+  }
+  return counts;
+}
+
 absl::Status ScoreBlocks(Prediction& all, const Threads& threads) {
   const PieceSink sink = {[&] { return std::make_unique<ScoredPiece>(all); },
                           threads, ScoredPiece::kTextBytes, /*is_prompt=*/true};
@@ -247,7 +257,9 @@ absl::Status ScoreBlocks(Prediction& all, const Threads& threads) {
     all.skipped.emplace_back();
     PARAMO_ASSIGN_OR_RETURN(const BlockRead read,
                             ReadBlock(block, all.format, sink));
-    PARAMO_RETURN_IF_ERROR(separators.Observe(read.separators));
+    PARAMO_RETURN_IF_ERROR(read.misread);
+    PARAMO_RETURN_IF_ERROR(
+        separators.Observe(read.separators, CountUnseenItems(all)));
   }
   return ReportBadRows(all.blocks, all.skipped, all.scored,
                        all.format.max_bad_rows)

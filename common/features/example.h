@@ -26,8 +26,8 @@ enum class SplitRule {
 };
 
 // Version 1 reads a Parquet value as its text in a CSV file. Version 2 keeps
-// the meaning of its type. Version 3 reads lists, limits the effect of
-// outliers, and never trains on a test file (docs/formats/model.md).
+// the meaning of its type. Version 3 reads lists, and limits the effect of
+// outliers (docs/formats/model.md).
 inline constexpr int kReadingVersion = 3;
 
 // How a column writes the dates whose year comes last.
@@ -96,8 +96,8 @@ struct ExampleFormat {
   std::vector<std::string> added_columns;  // since the model's first run
   // Null for a new model. Shared by the copies of this format.
   std::shared_ptr<const EarlierTraining> earlier;
-  // Set for an unfinished job of a release before 0.11.0, which has divided all
-  // Parquet files among its workers by their row groups.
+  // Set to read the data of a job that a release before 0.11.0 has started. It
+  // may train on test files, and divides all Parquet files by their row groups.
   bool has_first_layout = false;
 
   // Whether the files have named columns.
@@ -106,7 +106,6 @@ struct ExampleFormat {
   }
   bool reads_lists() const { return reading_version >= 3; }
   bool limits_outliers() const { return reading_version >= 3 && csv(); }
-  bool spares_test_files() const { return reading_version >= 3; }
   bool reads_group() const {
     return needs_label && !group.empty() && !skips_group;
   }

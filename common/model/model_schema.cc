@@ -77,6 +77,7 @@ void ForEachEntry(Schema& schema, Visit visit) {
   visit("profiles", schema.statistics.columns, kOptional);
   visit("data.dates", format.dates, kOptional);
   visit("data.states_quote", format.stated.quote, kOptional);
+  visit("data.states_decimal", format.stated.decimal, kOptional);
   visit("data.max_bad_rows", format.max_bad_rows.rows, kOptional);
   visit("data.max_bad_percent", format.max_bad_rows.percent, kOptional);
 }
@@ -292,6 +293,7 @@ std::string EncodeSchema(const ModelSchema& schema) {
   const ExampleFormat& format = schema.format;
   if (format.dates.empty()) json.erase("data.dates");
   if (!format.stated.quote) json.erase("data.states_quote");
+  if (!format.stated.decimal) json.erase("data.states_decimal");
   if (format.max_bad_rows.rows == 0) json.erase("data.max_bad_rows");
   if (format.max_bad_rows.percent == 0) json.erase("data.max_bad_percent");
   return Dump(json, /*ascii=*/true);

@@ -22,11 +22,15 @@ bool IsAdvice(absl::string_view text) {
 
 }  // namespace
 
-// The readers refuse a row with INVALID_ARGUMENT, and pass each cell through
-// Quoted. Quoted text is dropped unless it is known to be something else.
+// The readers refuse a row with INVALID_ARGUMENT.
 absl::Status WithoutCells(const absl::Status& status) {
   if (!absl::IsInvalidArgument(status)) return status;
-  absl::string_view message = status.message();
+  return absl::InvalidArgumentError(DropCells(status.message()));
+}
+
+// The readers pass each cell through Quoted. Quoted text is dropped unless it
+// is known to be something else.
+std::string DropCells(absl::string_view message) {
   // In a file without a header, the "columns" are the cells of the first row.
   message = message.substr(0, message.find("; its columns are "));
   std::vector<absl::string_view> parts = absl::StrSplit(message, '`');
@@ -35,7 +39,7 @@ absl::Status WithoutCells(const absl::Status& status) {
       parts[i] = "...";
     }
   }
-  return absl::InvalidArgumentError(absl::StrJoin(parts, "`"));
+  return absl::StrJoin(parts, "`");
 }
 
 }  // namespace paramo

@@ -230,7 +230,7 @@ void LogClasses(ClassCounts counts, const ExampleFormat& format,
 absl::StatusOr<std::vector<DataFile>> ListTrainingFiles(
     const DataPaths& paths, const ExampleFormat& format) {
   return FindTrainingFiles(paths.file,
-                           format.spares_test_files() ? paths.test_file : "");
+                           format.has_first_layout ? "" : paths.test_file);
 }
 
 void ObserveExample(const StoredExample& example, const ExampleFormat& format,

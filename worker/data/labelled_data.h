@@ -23,7 +23,7 @@ struct DataPaths {
   Threads threads = {};   // that parse the files and fill batches
 };
 
-// Returns the files of paths.file that a model of `format` trains on.
+// Returns the files of paths.file that a job of `format` trains on.
 // Errors: those of FindTrainingFiles.
 absl::StatusOr<std::vector<DataFile>> ListTrainingFiles(
     const DataPaths& paths, const ExampleFormat& format);

@@ -96,11 +96,13 @@ void WarnIfStoppedJobIsReplaced(Cluster& cluster, const JobFile& job,
 
 absl::StatusOr<std::string> DefinitionWithFingerprint(const Workload& work) {
   PARAMO_ASSIGN_OR_RETURN(const uint64_t hash, ComputeFingerprint(work));
+  const ExampleFormat& format = work.job.example_format;
   const std::string fingerprint = absl::StrCat(
       "data fingerprint ",
       absl::Hex(hash + work.start_fingerprint, absl::kZeroPad16),
       work.start_fingerprint != 0 ? " with --load-weights" : "",
-      work.job.example_format.split != SplitRule::kOrder ? kSplitByRowMark : "",
+      format.split != SplitRule::kOrder ? kSplitByRowMark : "",
+      work.job.continues() && !format.has_first_layout ? kSecondLayoutMark : "",
       DescribeOrder(work));
   LogInfo("%s", fingerprint);
   return absl::StrCat(work.job.text, "\n# ", fingerprint, "\n");

@@ -14,6 +14,8 @@ namespace paramo {
 
 // Part of the fingerprint, unless the job has SplitRule::kOrder.
 inline constexpr char kSplitByRowMark[] = ", split by row";
+// Part of a classifier's fingerprint, unless ExampleFormat::has_first_layout.
+inline constexpr char kSecondLayoutMark[] = ", layout 2";
 
 // Returns the job file followed by a comment with a fingerprint of the data.
 // The coordinator refuses a worker whose fingerprint differs from the job's.

@@ -14,6 +14,7 @@ import contextlib
 import json
 import os
 import random
+import re
 import tempfile
 from pathlib import Path
 from unittest import mock
@@ -46,13 +47,22 @@ def write_clicks(file, seed):
 
 def write_job(name, file, columns=None, **keys):
     """Writes NAME.yaml, with one key on each line."""
-    data = {"format": "csv", "file": file, "test_file": file, "label": "y"}
+    data = {"format": "csv", "file": file, "label": "y"}
+    data["test_file"] = worker_runs.write_test_rows(file)
     data |= {"global_batch": BATCH} | (columns or {"categorical": ["user"]})
     job = {"version": 3, "job": name, "epochs": 1, "workers": 1, "data": data}
     job |= {"model": {"kind": "logistic"}}
     job |= {"optimizer": {"rule": "adagrad", "lr": 0.3}} | keys
     lines = (f"{key}: {json.dumps(value)}\n" for key, value in job.items())
     Path(f"{name}.yaml").write_text("".join(lines))
+
+
+def separate_test_file(name):
+    """The upgrade step of a job file whose test file is its training file."""
+    job = Path(f"{name}.yaml")
+    file = re.search('"file": "(.*?)"', job.read_text())[1]
+    test = f'"test_file": "{worker_runs.write_test_rows(file)}"'
+    job.write_text(re.sub('"test_file": ".*?"', test, job.read_text()))
 
 
 def train(nodes, name, *flags):

@@ -40,6 +40,8 @@ def nodes(tmp_path_factory):
     ):
         for job in root.glob("*.yaml"):
             job.write_text(re.sub(r"^version: \d\n", "", job.read_text()))
+        worker.separate_test_file("finished")
+        worker.separate_test_file("clinics")
         nodes.start()
         yield nodes
 

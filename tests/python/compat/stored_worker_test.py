@@ -49,6 +49,7 @@ def test_a_model_keeps_the_order_of_its_dates(nodes):
         ["--load-weights=dates.npz"],
     ):
         assert worker.score_dates(*source) == wanted
+    worker.separate_test_file("dates")
     worker.train(nodes, "dates")
     trained = worker.score_dates("--model=dates", f"--address={nodes.address}")
     assert trained != wanted

@@ -158,6 +158,7 @@ def test_points_that_may_separate_thousands_need_a_decimal_mark():
     assert "a.csv:3: all points of a numeric column" in train(status=1)
     write({"numeric": "price", "decimal": "point"})
     train()
+    assert len(predict("a.csv")) == 40
 
 
 def test_a_stray_quote_is_one_bad_row_in_training_and_prediction():

@@ -304,17 +304,17 @@ def test_a_total_row_gives_a_warning(trained, last, warns):
 
 
 @pytest.mark.parametrize(
-    ("delimiter", "last", "warns"),
+    ("delimiter", "last", "is_refused"),
     [(";", "12.000", True), (";", "12.5", False), (",", "12.000", False)],
 )
-def test_points_that_may_separate_thousands_give_a_warning(
-    trained, delimiter, last, warns
+def test_points_that_may_separate_thousands_are_refused(
+    trained, delimiter, last, is_refused
 ):
     shutil.copy(trained / "numeric.npz", "m.npz")
     rows = [("day", "user"), ("a", "950"), ("a", "1.400"), ("a", last)]
     Path("new.csv").write_text("\n".join(map(delimiter.join, rows)))
-    log = run("--predict=new.csv", LOAD)[1]
-    assert bool(re.search("decimal point: 2 .*line 3", log)) == warns
+    log = run("--predict=new.csv", LOAD, status=int(is_refused))[1]
+    assert ("new.csv:3: all points" in log) == is_refused
 
 
 def test_an_unquoted_list_name_gets_advice():

@@ -342,6 +342,7 @@ def test_slips_that_small_data_survives_give_warnings():
     write_part("day/a.parquet", rows)
     Path("day/b.parquet").touch()
     write_job({"file": "day"})
+    assert "day/b.parquet has no bytes" in train(status=1)
+    Path("day/b.parquet").unlink()
     log = train("--cache-dir=absent")
     assert re.search("--cache-dir.*larger data will fail", log)
-    assert "skipping day/b.parquet, which has no bytes" in log

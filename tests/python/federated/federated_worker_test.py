@@ -14,7 +14,7 @@ import paramo
 from paramo.local import binary
 
 JOB = {"strategy": "federated",
-       "data": {"format": "csv", "file": "data.csv", "test_file": "data.csv",
+       "data": {"format": "csv", "file": "data.csv", "test_file": "test.csv",
                 "label": "y", "categorical": ["x"]},
        "model": {"kind": "logistic", "buckets": 1000},
        "optimizer": {"rule": "sgd", "lr": 1},
@@ -29,8 +29,9 @@ def worker(tmp_path, address, name):
         folder.mkdir(exist_ok=True)
         (folder / "job.yaml").write_text(json.dumps(JOB | {"job": name} | job))
         if site:
-            (folder / "data.csv").write_text(
-                "x,y\n" + (rows or f"{site}-no,0\n{site}-yes,1\n") * 8)
+            rows = rows or f"{site}-no,0\n{site}-yes,1\n"
+            (folder / "data.csv").write_text("x,y\n" + rows * 8)
+            (folder / "test.csv").write_text("x,y\n" + rows * 7)
             flags = (*flags, f"--site={site}")
         return processes.start(
             [binary("paramo-worker"), "--job=job.yaml", f"--address={address}",

@@ -83,8 +83,8 @@ struct BlockRead {
   ColumnProfiles types = {};  // the traits that a Parquet file declares
   uint64_t lines = 0;         // of text; 0 for Parquet
   ColumnSeparators separators = {};
-  // The reason not to train on these rows, if only all of them together show
-  // that they are misread.
+  // The reason to refuse these rows, if only all of them together show that
+  // they are misread.
   absl::Status misread = {};
 };
 

@@ -109,7 +109,8 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
     // Even a Parquet file without rows has a footer.
     if (file == 0 && blocks[first].file_bytes == 0 &&
         path.ends_with(".parquet")) {
-      LogWarning("skipping %s, which has no bytes; did its upload fail?", path);
+      run.refusal.Update(absl::InvalidArgumentError(
+          path + " has no bytes; upload it again, or delete it"));
     }
     if (file == 0) continue;  // it has no rows
     if (first < train_blocks) {
@@ -118,7 +119,7 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
         LogWarning("%s has the same rows as %s, so they are trained twice",
                    path, first_copy->second);
       }
-    } else if (training.contains(file) && !format.spares_test_files()) {
+    } else if (training.contains(file) && format.has_first_layout) {
       LogWarning(
           "%s is both training and test data%s, which inflates the held-out "
           "figures",

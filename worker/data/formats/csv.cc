@@ -347,8 +347,9 @@ absl::Status ParseCsvRows(LineReader& reader, TextLines head,
   if (const size_t line = checks.totals.FindFinalTotal(); line != 0) {
     counts.Add(Oddity::kTotalRow, reader, line);
   }
+  // In a file to predict, such a row does not change the other scores.
   if (const size_t line = checks.totals.FindCertainTotal(!reader.ends_early());
-      line != 0) {
+      line != 0 && format.needs_label) {
     counts.misread = reader.ErrorAt(
         line, "the row holds the totals of the rows above it; remove it");
   }
@@ -359,9 +360,8 @@ absl::Status ParseCsvRows(LineReader& reader, TextLines head,
         first_line,
         "all points of a numeric column may separate thousands, as in 1.400; "
         "save the file without thousands separators, or set `data.decimal: "
-        "point` if they are decimal marks"));
+        "point` in the job file if they are decimal marks"));
   }
-  counts.Add(Oddity::kGroupedNumber, reader, first_line, cells);
   return absl::OkStatus();
 }
 

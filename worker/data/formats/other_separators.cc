@@ -5,7 +5,9 @@
 #include <string>
 
 #include "absl/strings/ascii.h"
+#include "absl/strings/escaping.h"
 #include "absl/strings/match.h"
+#include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "common/base/log.h"
 #include "common/features/column_profile.h"
@@ -99,7 +101,8 @@ void AddSeparators(const ColumnSeparators& part, ColumnSeparators& sum) {
   for (size_t c = 0; c < part.size(); ++c) sum[c].Add(part[c]);
 }
 
-absl::Status SeparatorCheck::Observe(const ColumnSeparators& block) {
+absl::Status SeparatorCheck::Observe(const ColumnSeparators& block,
+                                     absl::Span<const uint64_t> unseen) {
   AddSeparators(block, sum_);
   for (size_t c = 0; c < sum_.size(); ++c) {
     const SeparatorCounts& counts = sum_[c];
@@ -107,17 +110,21 @@ absl::Status SeparatorCheck::Observe(const ColumnSeparators& block) {
     const bool has_weights =
         counts.weighted >= 10 && 2 * counts.weighted > counts.values;
     if (!has_weights && !other.has_value()) continue;
+    const uint64_t suspects =
+        has_weights ? counts.weighted : counts.with_candidate[*other];
+    if (!unseen.empty() && 2 * unseen[c] <= suspects) continue;
     const std::string problem = absl::StrFormat(
         "column %s is multi-valued, but %s", Quoted(format_.multi_valued[c]),
         has_weights ? ExplainWeights(counts)
                     : ExplainOtherSeparator(counts, *other, format_.separator));
     // An older model may have learned such items, and no setting allows them.
-    if (format_.needs_label && has_weights && format_.reads_lists()) {
+    if (has_weights && format_.reads_lists()) {
       return absl::InvalidArgumentError(problem);
     }
-    if (format_.needs_label && !has_weights && !format_.stated.separator) {
-      return absl::InvalidArgumentError(
-          problem + ", and otherwise `data.separator: \"|\"`");
+    if (!has_weights && !format_.stated.separator) {
+      return absl::InvalidArgumentError(absl::StrCat(
+          problem, " in the job file, and otherwise `data.separator: \"",
+          absl::CHexEscape(format_.separator), "\"`"));
     }
     if (!has_warned_[c]) LogWarning("%s", problem);
     has_warned_[c] = true;

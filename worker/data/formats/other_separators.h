@@ -9,6 +9,7 @@
 
 #include "absl/status/status.h"
 #include "absl/strings/string_view.h"
+#include "absl/types/span.h"
 #include "common/features/example.h"
 
 namespace paramo {
@@ -42,10 +43,12 @@ class SeparatorCheck {
   explicit SeparatorCheck(const ExampleFormat& format)
       : format_(format), has_warned_(format.multi_valued.size()) {}
 
-  // Training refuses a misread column. If the job states its separator, and in
-  // prediction, whose few rows are weak evidence, each column warns once.
+  // Refuses a misread column, or warns once if the job states its separator.
+  // The few rows of a prediction are weak evidence, so it also needs `unseen`:
+  // by column, the items so far that the model does not know.
   // Errors: INVALID_ARGUMENT
-  absl::Status Observe(const ColumnSeparators& block);
+  absl::Status Observe(const ColumnSeparators& block,
+                       absl::Span<const uint64_t> unseen = {});
 
  private:
   const ExampleFormat& format_;

@@ -27,8 +27,6 @@ constexpr struct {
      "such cells as lists"},
     {"rows that look like totals and are read as examples",
      ". Remove the total rows of a spreadsheet"},
-    {"numbers such as 1.400 that are read with a decimal point",
-     ". If the point separates thousands, save the file without separators"},
 };
 static_assert(std::size(kOddityTexts) == static_cast<size_t>(Oddity::kCount));
 

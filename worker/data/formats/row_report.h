@@ -25,7 +25,6 @@ enum class Oddity {
   kMultiLineValue,
   kListSyntax,
   kTotalRow,
-  kGroupedNumber,
   kCount
 };
 

@@ -136,7 +136,6 @@ absl::StatusOr<std::optional<ShareLayout>> DivideIntoShares(
     Deal(blocks, layout);
   }
   Describe(layout);
-  if (!format.has_first_layout) layout.description += kSecondLayoutMark;
   return layout;
 }
 

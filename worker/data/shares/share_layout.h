@@ -19,11 +19,8 @@ struct ShareLayout {
   size_t train_blocks = 0;
   std::vector<std::vector<size_t>> shares;  // ascending indices into `blocks`
   uint64_t fingerprint = 0;
-  std::string description;  // "3 files of 1234 bytes", and the mark below
+  std::string description;  // "3 files of 1234 bytes"
 };
-
-// Ends the description, unless ExampleFormat::has_first_layout.
-inline constexpr char kSecondLayoutMark[] = ", layout 2";
 
 // Returns nothing if every worker should read all data: there is one worker,
 // less than 1 MiB, or too few blocks, which is logged.

@@ -11,6 +11,7 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "worker/data/cell_text.h"
 #include "worker/data/formats/csv_layout.h"
 #include "worker/data/phase_progress.h"
 
@@ -44,6 +45,16 @@ class Elsewhere final : public Position {
 void Add(const ClassCounts& part, ClassCounts& sum) {
   sum.examples += part.examples;
   sum.positives += part.positives;
+}
+
+std::string EncodeWithoutCells(ShareCounts counts) {
+  counts.problem = DropCells(counts.problem);
+  for (BlockBadRows& block : counts.bad_rows) {
+    for (BlockBadRows::Place& place : block.places) {
+      place.problem = DropCells(place.problem);
+    }
+  }
+  return EncodeRecord(counts);
 }
 
 }  // namespace
@@ -89,9 +100,7 @@ SharedData::SharedData(ShareLayout layout, DataPaths paths,
 absl::StatusOr<LabelledData> SharedData::Survey(
     const SurveyExchange& exchange) {
   if (exchange.is_local) cache_.loader().forecast().ExpectAllShares();
-  const auto count = [&](size_t share) { return Count(share, exchange); };
-  PARAMO_ASSIGN_OR_RETURN(auto records,
-                          exchange.gather(SurveyTopic::kCounts, count));
+  PARAMO_ASSIGN_OR_RETURN(auto records, GatherCounts(exchange));
   PARAMO_ASSIGN_OR_RETURN(const std::string problem, MergeCounts(records));
   if (!problem.empty()) {
     LogWarning("every worker reads all data, since a part of it gave: %s",
@@ -118,7 +127,22 @@ absl::StatusOr<LabelledData> SharedData::Survey(
   return MergeSummaries(records);
 }
 
-absl::StatusOr<std::string> SharedData::Count(size_t share,
+// Only the worker that has read a bad cell knows its text.
+absl::StatusOr<std::vector<std::string>> SharedData::GatherCounts(
+    const SurveyExchange& exchange) {
+  std::map<size_t, std::string> own;  // by share
+  const auto count = [&](size_t share) -> absl::StatusOr<std::string> {
+    PARAMO_ASSIGN_OR_RETURN(ShareCounts counts, Count(share, exchange));
+    own[share] = EncodeRecord(counts);
+    return EncodeWithoutCells(std::move(counts));
+  };
+  PARAMO_ASSIGN_OR_RETURN(auto records,
+                          exchange.gather(SurveyTopic::kCounts, count));
+  for (auto& [share, record] : own) records[share] = std::move(record);
+  return records;
+}
+
+absl::StatusOr<ShareCounts> SharedData::Count(size_t share,
                                               const SurveyExchange& exchange) {
   ShareCounts counts;
   const bool skips_rows = format_.max_bad_rows.allows_any();
@@ -151,7 +175,7 @@ absl::StatusOr<std::string> SharedData::Count(size_t share,
   }
   cache_.loader().FinishPhase();
   KeepFirstPlaces(counts.bad_rows);
-  return EncodeRecord(counts);
+  return counts;
 }
 
 absl::StatusOr<std::string> SharedData::MergeCounts(

@@ -40,7 +40,9 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
     std::vector<uint32_t> marks = {};
   };
 
-  absl::StatusOr<std::string> Count(size_t share,
+  absl::StatusOr<std::vector<std::string>> GatherCounts(
+      const SurveyExchange& exchange);
+  absl::StatusOr<ShareCounts> Count(size_t share,
                                     const SurveyExchange& exchange);
   // Returns the reason to read all data instead, or an empty string.
   absl::StatusOr<std::string> MergeCounts(

@@ -28,13 +28,10 @@ void KeepSplitAndOrder(absl::string_view fingerprint, JobFile& job) {
   }
 }
 
-// A job up to release 0.10.0 has another layout of its shares. If it has not
-// trained yet, its survey still follows the defaults of its release.
+// A job up to release 0.10.0 has another layout of its data. If it has not
+// trained yet, its workers and its survey follow the defaults of its release.
 void KeepFirstLayout(absl::string_view fingerprint, JobFile& job) {
-  if (!absl::StrContains(fingerprint, " in shares: ") ||
-      absl::StrContains(fingerprint, kSecondLayoutMark)) {
-    return;
-  }
+  if (absl::StrContains(fingerprint, kSecondLayoutMark)) return;
   ExampleFormat& format = job.example_format;
   format.has_first_layout = true;
   if (format.earlier != nullptr) return;

@@ -164,6 +164,7 @@ absl::Status RecordSchema(Cluster& cluster, JobFile job) {
         " is not a logistic or deepfm model of release 0.2.0 or earlier"));
   }
   PARAMO_RETURN_IF_ERROR(AssumeEarlierRelease(job.example_format));
+  job.example_format.has_first_layout = true;
   AdoptGradientScale(/*trained=*/1, job);
   PARAMO_RETURN_IF_ERROR(
       ClusterTables().Open(cluster, job, job.feature_model.Tables()));

@@ -118,6 +118,29 @@ TEST(SharedData, FilesOfOneLabelEachAreMixed) {
   }
 }
 
+TEST(SharedData, TheSurveyHasNoTextOfABadCell) {
+  const TextFile file(Rows(0, kRows) + "no,secret,1,u,n\nno,secret,1,u,n\n");
+  const DataPaths paths = {file.path(), "", testing::TempDir()};
+  std::string published;
+  SurveyExchange exchange = LocalExchange(2);
+  exchange.gather = [&](SurveyTopic topic, const auto& compute) {
+    auto records = LocalExchange(2).gather(topic, compute);
+    for (const std::string& record : records.value()) published += record;
+    return records;
+  };
+  for (const uint64_t limit : {0, 1, 2}) {
+    ExampleFormat format = Format();
+    format.max_bad_rows.rows = limit;
+    const auto shares = std::make_shared<SharedData>(
+        DivideIntoShares(paths, format, 2).value().value(), paths, format);
+    published.clear();
+    const std::string error(shares->Survey(exchange).status().message());
+    EXPECT_EQ(error.find("`secret`") != std::string::npos, limit < 2) << error;
+    EXPECT_NE(published.find("`...` in column `x`"), std::string::npos);
+    EXPECT_EQ(published.find("secret"), std::string::npos);
+  }
+}
+
 TEST(SharedData, SmallDataHasNoShares) {
   const TextFile file(Rows(0, 100));
   EXPECT_FALSE(DivideIntoShares({file.path(), "", ""}, Format(), 2).value());
