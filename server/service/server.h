@@ -52,7 +52,6 @@ struct ServerOptions {
   bool reflection = false;
   tls::CredentialsPtr tls;
   AllowedUsers users;                           // without TLS
-  AllowedUsers users;                           // without TLS
   std::vector<std::string> snapshot_locations;  // empty: any
   bool keep_log = false;  // never cut: whole logs, for proofs
 };
