@@ -12,14 +12,14 @@
 namespace paramo {
 
 // Fills its argument with the next bytes of a stream.
-using ByteSource = std::function<absl::Status(absl::Span<char>)>;
+using ArraySource = std::function<absl::Status(absl::Span<char>)>;
 
 // Streams a row-major array. A column-major array is loaded into memory.
 // Threads: one at a time.
 class ArrayReader {
  public:
   // `source` is positioned at the data, whose type must be supported.
-  ArrayReader(ArrayHeader header, ByteSource source)
+  ArrayReader(ArrayHeader header, ArraySource source)
       : header_(std::move(header)), source_(std::move(source)) {}
 
   // Reads the next elements, rounded to float32.
@@ -36,7 +36,7 @@ class ArrayReader {
   uint64_t BitsAt(size_t index) const;
 
   ArrayHeader header_;
-  ByteSource source_;
+  ArraySource source_;
   uint64_t position_ = 0;  // elements read
   std::string buffer_;
   std::string whole_;  // column-major arrays only

@@ -27,14 +27,14 @@ absl::Status Truncated() {
   return absl::DataLossError("the file is truncated");
 }
 
-absl::StatusOr<ByteSource> FileSource(const std::string& path,
-                                      uint64_t offset) {
+absl::StatusOr<ArraySource> FileSource(const std::string& path,
+                                       uint64_t offset) {
   std::FILE* opened = std::fopen(path.c_str(), "rbe");
   if (opened == nullptr) return ErrnoStatus(errno, "cannot open");
   // Shared by the copies of the function.
   const std::shared_ptr<std::FILE> file(opened, std::fclose);
   if (::fseeko(opened, offset, SEEK_SET) != 0) return Truncated();
-  return ByteSource([file](absl::Span<char> out) {
+  return ArraySource([file](absl::Span<char> out) {
     if (std::fread(out.data(), 1, out.size(), file.get()) == out.size()) {
       return absl::OkStatus();
     }
@@ -43,13 +43,13 @@ absl::StatusOr<ByteSource> FileSource(const std::string& path,
   });
 }
 
-absl::StatusOr<ByteSource> MemberSource(zip* archive, const std::string& name,
-                                        uint64_t bytes) {
+absl::StatusOr<ArraySource> MemberSource(zip* archive, const std::string& name,
+                                         uint64_t bytes) {
   zip_file_t* opened = zip_fopen(archive, name.c_str(), 0);
   if (opened == nullptr) return absl::DataLossError(zip_strerror(archive));
   // Shared by the copies of the function.
   const std::shared_ptr<zip_file_t> file(opened, zip_fclose);
-  return ByteSource([file, name, bytes](absl::Span<char> out) mutable {
+  return ArraySource([file, name, bytes](absl::Span<char> out) mutable {
     const int64_t got = zip_fread(file.get(), out.data(), out.size());
     if (got >= 0 && static_cast<size_t>(got) < out.size()) return Truncated();
     bytes -= out.size();
@@ -64,14 +64,14 @@ absl::StatusOr<ByteSource> MemberSource(zip* archive, const std::string& name,
   });
 }
 
-absl::StatusOr<std::string> Take(const ByteSource& source, size_t bytes) {
+absl::StatusOr<std::string> Take(const ArraySource& source, size_t bytes) {
   std::string text(bytes, '\0');
   PARAMO_RETURN_IF_ERROR(source(absl::MakeSpan(text)));
   return text;
 }
 
 // Reads a little-endian length of `width` bytes and the text that follows.
-absl::StatusOr<std::string> TakeHeader(const ByteSource& source, size_t width,
+absl::StatusOr<std::string> TakeHeader(const ArraySource& source, size_t width,
                                        uint64_t bytes_max) {
   uint64_t bytes = 0;
   PARAMO_RETURN_IF_ERROR(source({reinterpret_cast<char*>(&bytes), width}));
@@ -87,7 +87,7 @@ absl::Status SizeMismatch(const ArrayHeader& array, uint64_t bytes) {
                    ", but the data ends at offset ", bytes));
 }
 
-absl::StatusOr<ArrayHeader> ReadNpyHeader(const ByteSource& source,
+absl::StatusOr<ArrayHeader> ReadNpyHeader(const ArraySource& source,
                                           absl::string_view name,
                                           uint64_t bytes) {
   PARAMO_ASSIGN_OR_RETURN(const std::string prelude, Take(source, 8));
@@ -138,7 +138,7 @@ absl::StatusOr<TensorFile> TensorFile::Open(const std::string& path) {
     return absl::InvalidArgumentError("not a regular file");
   }
   const uint64_t bytes = info.st_size;
-  PARAMO_ASSIGN_OR_RETURN(ByteSource source, FileSource(path, 0));
+  PARAMO_ASSIGN_OR_RETURN(ArraySource source, FileSource(path, 0));
   PARAMO_ASSIGN_OR_RETURN(const std::string start,
                           Take(source, std::min<uint64_t>(bytes, 32)));
   TensorFile file(path);
@@ -160,7 +160,7 @@ absl::StatusOr<TensorFile> TensorFile::Open(const std::string& path) {
 }
 
 absl::Status TensorFile::OpenSafetensors(uint64_t file_bytes) {
-  PARAMO_ASSIGN_OR_RETURN(const ByteSource source, FileSource(path_, 0));
+  PARAMO_ASSIGN_OR_RETURN(const ArraySource source, FileSource(path_, 0));
   PARAMO_ASSIGN_OR_RETURN(
       const std::string json,
       TakeHeader(source, 8, std::min(file_bytes, kJsonHeaderBytesMax)));
@@ -204,7 +204,7 @@ absl::Status TensorFile::OpenArchive() {
           "the archive has several arrays named `", Printable(name, 200), "`"));
     }
     PARAMO_ASSIGN_OR_RETURN(
-        const ByteSource source,
+        const ArraySource source,
         MemberSource(archive_.get(), member.name, member.size));
     PARAMO_ASSIGN_OR_RETURN(arrays_.emplace_back(),
                             ReadNpyHeader(source, name, member.size));
@@ -231,10 +231,11 @@ absl::StatusOr<ArrayReader> TensorFile::Read(const ArrayHeader& array) const {
         " has an unsupported element type; convert it to float32");
   }
   if (archive_ == nullptr) {
-    PARAMO_ASSIGN_OR_RETURN(ByteSource source, FileSource(path_, array.offset));
+    PARAMO_ASSIGN_OR_RETURN(ArraySource source,
+                            FileSource(path_, array.offset));
     return ArrayReader(array, std::move(source));
   }
-  PARAMO_ASSIGN_OR_RETURN(ByteSource source,
+  PARAMO_ASSIGN_OR_RETURN(ArraySource source,
                           MemberSource(archive_.get(), array.name + ".npy",
                                        array.offset + array.bytes()));
   PARAMO_RETURN_IF_ERROR(Take(source, array.offset).status());
