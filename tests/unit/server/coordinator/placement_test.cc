@@ -176,7 +176,7 @@ TEST(CopysetsTest, AZoneWithOneServerHoldsEveryShard) {
   std::vector<uint32_t> servers;
   for (uint32_t id = 1; id <= 16; ++id) {
     servers.push_back(id);
-    zones.Set(id, id == 1 ? "small" : "large");
+    zones.Set(id, id == 1 ? "small" : "large", /*host=*/"");
   }
   const auto copysets = FormCopysets(servers, {}, zones, {}, 2);
   ASSERT_EQ(copysets.size(), 1u);
