@@ -22,8 +22,9 @@ constexpr uint64_t kFlushBytesMax = uint64_t{128} << 20;
 constexpr uint64_t kLeastSuddenBytes = uint64_t{80} << 20;
 // The requests of a burst that are admitted before a measurement shows them.
 constexpr uint64_t kBurstBytesMax = uint64_t{128} << 20;
-// The stacks and scratch vectors that a request thread touches in a burst.
-constexpr uint64_t kThreadBytes = kMebibyte;
+// Further threads read further messages at once, before any can be refused.
+constexpr uint64_t kThreadBytes = 4 * kMebibyte;
+constexpr int kThreadsInBurstBytes = 2;
 // The distance between the level of the rows and the marks of admission.
 constexpr uint64_t kMarkBytes = uint64_t{16} << 20;
 
@@ -42,6 +43,15 @@ constexpr uint64_t kSmallPoolBytes = uint64_t{64} << 10;
 
 uint64_t Minus(uint64_t bytes, uint64_t taken) {
   return bytes - std::min(bytes, taken);
+}
+
+// The bytes in the process at a mark of `percent`. All marks move down together
+// if the messages of a lasting burst would not fit above that of slow
+// admission.
+uint64_t MarkAt(const MemoryPlan& plan, int percent) {
+  const uint64_t arriving = Minus(plan.sudden, kLeastSuddenBytes) / 3 * 2;
+  return plan.Percent(percent) -
+         Minus(arriving, plan.Percent(100 - kSlowPercent));
 }
 
 // The part of a budget that changed records may fill.
@@ -83,11 +93,13 @@ MemoryPlan MemoryPlan::Of(uint64_t limit, int threads) {
   plan.indexes = plan.rows / 5 * 2;
   plan.others = kLeastBaseBytes + std::min(limit / 16, kFlushBytesMax);
   const BufferPlan buffers = BufferPlan::Of(limit);
+  const auto further_threads =
+      static_cast<uint64_t>(std::max(threads - kThreadsInBurstBytes, 0));
   const uint64_t burst = buffers.lane * buffers.lane_count +
                          std::min(limit / 8, kBurstBytesMax) +
-                         static_cast<uint64_t>(threads) * kThreadBytes;
+                         std::min(further_threads * kThreadBytes, limit / 8);
   plan.sudden = std::max(burst, kLeastSuddenBytes);
-  plan.level = std::min(plan.Percent(kRowsGrowPercent),
+  plan.level = std::min(MarkAt(plan, kRowsGrowPercent),
                         Minus(limit, plan.sudden + kMarkBytes));
   return plan;
 }
@@ -99,10 +111,12 @@ uint64_t MemoryPlan::LimitFor(uint64_t row_bytes) {
 // The plan leaves much room for buffers. Rows beyond the plan are in that room,
 // so requests must wait until those rows have left.
 AdmissionMarks MemoryPlan::MarksFor(uint64_t row_bytes) const {
-  const AdmissionMarks marks = {Percent(kSlowPercent),
-                                Percent(kCriticalPercent)};
+  const AdmissionMarks marks = {MarkAt(*this, kSlowPercent),
+                                MarkAt(*this, kCriticalPercent)};
   if (row_bytes <= rows + overdraft / 4) return marks;
-  const uint64_t slow = Minus(limit, sudden);
+  // Changed rows within the overdraft are no reason to wait.
+  const uint64_t slow =
+      std::max(Minus(limit, sudden), rows + overdraft + others);
   return {std::min(marks.slow, slow),
           std::min(marks.critical, slow + kMarkBytes)};
 }
@@ -111,7 +125,7 @@ AdmissionMarks MemoryPlan::MarksFor(uint64_t row_bytes) const {
 bool CapacityPolicy::WantsRelease(const Reading& now) const {
   return now.process > (now.rows > plan_.rows
                             ? plan_.level
-                            : plan_.Percent(kRowsShrinkPercent));
+                            : MarkAt(plan_, kRowsShrinkPercent));
 }
 
 uint64_t CapacityPolicy::Step(const Reading& now) {
@@ -129,9 +143,9 @@ uint64_t CapacityPolicy::Step(const Reading& now) {
       now.capacity > plan_.rows && now.process > plan_.MarksFor(now.rows).slow;
   const uint64_t shrunk = Minus(now.rows, plan_.overdraft / (hurries ? 2 : 4));
   uint64_t capacity = now.capacity;
-  if (now.process > plan_.Percent(kRowsShrinkPercent)) {
+  if (now.process > MarkAt(plan_, kRowsShrinkPercent)) {
     capacity = std::min(capacity, shrunk);
-  } else if (now.process < plan_.Percent(kRowsGrowPercent)) {
+  } else if (now.process < MarkAt(plan_, kRowsGrowPercent)) {
     capacity = std::max(capacity + plan_.Percent(1) / 4, spare);
   }
   capacity =

@@ -130,8 +130,8 @@ TEST_F(MemoryGovernorTest, AdmitsSlowlyWhileWaitingPullsFillTheMemory) {
 TEST(MemoryPlanTest, RowsBeyondThePlanLowerTheAdmissionOfASmallServer) {
   const MemoryPlan plan = MemoryPlan::Of(uint64_t{512} << 20, /*threads=*/2);
   EXPECT_EQ(plan.MarksFor(plan.rows).slow, plan.Percent(90));
-  EXPECT_EQ(plan.MarksFor(2 * plan.rows).slow, uint64_t{414} << 20);
-  EXPECT_EQ(plan.level, uint64_t{398} << 20);
+  EXPECT_EQ(plan.MarksFor(2 * plan.rows).slow, uint64_t{416} << 20);
+  EXPECT_EQ(plan.level, uint64_t{400} << 20);
 }
 
 TEST(MemoryPlanTest, FullLanesAndABurstFitAboveTheLevel) {
@@ -142,7 +142,8 @@ TEST(MemoryPlanTest, FullLanesAndABurstFitAboveTheLevel) {
     const uint64_t lanes = buffers.lane * buffers.lane_count;
     EXPECT_LE(plan.level + lanes + (uint64_t{160} << 20), limit);
     EXPECT_LE(plan.MarksFor(0).critical + lanes, limit);
-    EXPECT_GE(plan.level, plan.rows + plan.others);
+    EXPECT_LE(plan.MarksFor(0).slow + (uint64_t{150} << 20), limit);
+    EXPECT_GT(plan.MarksFor(limit).slow, plan.rows + plan.others);
     EXPECT_GE(buffers.lane_count, 8U);
   }
 }
