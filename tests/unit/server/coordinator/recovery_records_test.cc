@@ -39,9 +39,9 @@ class RecoveryRecordsTest : public ::testing::Test {
 
   static bool IsOutdated(const ShardEvidence& evidence, ShardId shard,
                          Lsn last) {
-    return evidence.Judge(shard, ClusterFacts(2, 2, {}),
-                          {.is_in_sync = true, .end = {0, last}}) ==
-           ReturnVerdict::kIsOutdated;
+    const ReturnCase& judged = evidence.Judge(
+        shard, ClusterFacts(2, 2, {}), {.is_in_sync = true, .end = {0, last}});
+    return judged.verdict == ReturnVerdict::kIsOutdated;
   }
 
   v1::StoredCluster cluster_;
