@@ -64,8 +64,8 @@ def is_refused(address):
 
 @contextlib.contextmanager
 def dev_cluster(directory, *flags):
-    command = [binary("paramo"), "dev", "--servers=1", "--shards=1", "-o=json"]
-    command += [f"--dir={directory}", *flags]
+    command = [binary("paramo"), "dev", "--servers=1", "--shards=1"]
+    command += ["--output=json", f"--dir={directory}", *flags]
     with subprocess.Popen(command, stdout=subprocess.PIPE, umask=0o22) as dev:
         try:
             up = json.loads(dev.stdout.readline())
