@@ -77,7 +77,7 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
       "wait for this many servers before placing shards; more can join later");
   config.Int("replicas", options.replicas, {0, 7},
              "replicas of each shard; 0 keeps the number, but raises "
-             "1 to 2 once several servers have room");
+             "1 to 2 once two servers have room");
   config
       .Duration("balance-after", options.balance_after,
                 {absl::ZeroDuration(), absl::Hours(24)},
