@@ -43,6 +43,7 @@ std::vector<std::string> EnvironmentWithoutParamo() {
         absl::StartsWith(*entry, "PARAMO_DASHBOARD_PASSWORD_FILE=") ||
         absl::StartsWith(*entry, "PARAMO_FAULT_DIR=") ||
         absl::StartsWith(*entry, "PARAMO_MEMORY_LIMIT=") ||
+        absl::StartsWith(*entry, "PARAMO_SNAPSHOT_LOCATIONS=") ||
         absl::StartsWith(*entry, "PARAMO_TRACE_DIR=")) {
       kept.emplace_back(*entry);
     }
