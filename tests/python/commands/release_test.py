@@ -19,17 +19,18 @@ from support.worker_runs import JOB, predict
 import paramo
 from paramo.local import binary
 
-pytestmark = pytest.mark.leases_expire
-
 NOT_PROMOTED = 4
 ROWS = 4000
+SOAK = pytest.mark.soak
 
 
 @pytest.fixture(autouse=True)
-def faults(tmp_path, monkeypatch, address):
+def faults(request, tmp_path, monkeypatch, address):
     """The fault points of the workers, which run in `tmp_path`."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PARAMO_ADDRESS", address)
+    if request.node.get_closest_marker("leases_expire"):
+        monkeypatch.setenv("PARAMO_LEASE", "2s")
     with FaultPoints(tmp_path / "faults") as faults:
         monkeypatch.setenv("PARAMO_FAULT_DIR", str(faults.directory))
         yield faults
@@ -56,8 +57,7 @@ def write_day(number, joined=1.0, last_line="", file="today.csv"):
 
 
 def worker(*flags):
-    command = [binary("paramo-worker"), JOB, "--lease=2s", *flags]
-    return started(command, **PIPED)
+    return started([binary("paramo-worker"), JOB, *flags], **PIPED)
 
 
 def day(*flags, status=0, workers=1):
@@ -106,18 +106,16 @@ def expected_scores(known, name, days):
     return known[days]
 
 
+HYBRID = {"strategy": "hybrid", "model": {"kind": "deepfm", "l2": 3}}
+
+
 @pytest.mark.parametrize(
     "keys",
     [
-        {},
-        {"workers": 2},
-        {
-            "workers": 2,
-            "strategy": "hybrid",
-            "model": {"kind": "deepfm", "l2": 3},
-        },
+        pytest.param({}, id="one", marks=SOAK),
+        pytest.param({"workers": 2}, id="two"),
+        pytest.param({"workers": 2, **HYBRID}, id="hybrid", marks=SOAK),
     ],
-    ids=["one", "two", "hybrid"],
 )
 def test_exactly_the_good_days_are_promoted(local, name, keys):
     workers = keys.get("workers", 1)
@@ -161,6 +159,7 @@ def test_a_promoted_day_is_not_trained_again_after_retention(local, name):
     assert (scores(name) == before).all()
 
 
+@SOAK
 def test_only_a_day_after_a_bad_one_loads_a_version(name):
     scores_after(name, 1)
     write_day(2)
@@ -202,7 +201,7 @@ def test_a_changed_rate_applies_also_after_an_undo(cluster, name):
     assert rate()["lr"] == 0.25
 
 
-@pytest.mark.parametrize("days", [1, 2])
+@pytest.mark.parametrize("days", [pytest.param(1, marks=SOAK), 2])
 def test_a_diverged_day_leaves_nothing(local, name, known_scores, days):
     expected = expected_scores(known_scores, name, days)
     write_job(name)
@@ -223,6 +222,7 @@ def test_a_diverged_day_leaves_nothing(local, name, known_scores, days):
     assert scores_after(name, days) == pytest.approx(expected, abs=1e-6)
 
 
+@SOAK
 def test_a_failed_first_day_is_discarded(name, known_scores):
     expected = expected_scores(known_scores, name, 1)
     write_job(name, optimizer={"rule": "ftrl", "lr": 1000})
@@ -232,7 +232,7 @@ def test_a_failed_first_day_is_discarded(name, known_scores):
 
 
 KILLS = {
-    "client.restore.round": 0,
+    "client.restore.published": 0,
     "worker.day.loaded": 0,
     "worker.phase.advanced": 0,
     "worker.claim.after": 0,
@@ -248,7 +248,14 @@ KILLS = {
 }
 
 
-@pytest.mark.parametrize("point", KILLS)
+@pytest.mark.leases_expire
+@pytest.mark.parametrize(
+    "point",
+    [
+        x if x == "worker.run.evaluated" else pytest.param(x, marks=SOAK)
+        for x in KILLS
+    ],
+)
 def test_a_killed_day_is_trained_and_promoted_once(
     local, name, faults, known_scores, point
 ):
@@ -282,6 +289,8 @@ def test_a_preempted_day_continues(local, name, faults):
     assert second["examples"] == metrics["train_examples"]
 
 
+@pytest.mark.leases_expire
+@SOAK
 def test_a_peer_publishes_for_a_killed_worker(name, faults):
     write_job(name, workers=2)
     write_day(1)
@@ -305,6 +314,7 @@ def test_the_wait_includes_the_promotion(local, name, faults):
     assert result_of(local, name)[0] == 0
 
 
+@SOAK
 def test_a_rollback_during_a_day_is_not_undone(local, name, faults):
     expected = scores_after(f"{name}-plain", 1, 3)
     scores_after(name, 1, 2)
@@ -324,6 +334,7 @@ def test_a_lost_model_returns_from_the_store(local, name, known_scores):
     assert scores_after(name, 2) == pytest.approx(expected, abs=1e-6)
 
 
+@SOAK
 def test_a_day_with_a_data_loss_is_trained_again(
     tmp_path, monkeypatch, name, faults
 ):
