@@ -184,7 +184,8 @@ def test_an_alteration_asks_before_it_deletes_most_rows(
     days = np.select([keys < 2000, keys < 8000], [10, 2], 0)
     last_use = (int(time.time()) - days * 86400).astype(np.uint32)
     values = np.ones((len(keys), 1), np.float32)
-    table.assign(keys, values, state={"last_use": last_use})
+    state = {"step": np.zeros_like(last_use), "last_use": last_use}
+    table.assign(keys, values, state=state)
     before = cli(nodes, "table", "describe", name)
 
     refused = run(nodes, "table", "alter", name, harsh)
