@@ -1,6 +1,7 @@
 #include "worker/job/job_optimizer.h"
 
 #include <algorithm>
+#include <bit>
 #include <string>
 #include <vector>
 
@@ -66,19 +67,26 @@ void ReadSchedule(YamlMap& map, Schedule& schedule) {
 
 }  // namespace
 
-// Unlike adagrad, ftrl takes a small first step for a small gradient, which
-// matters for rare clicks (docs/reference/benchmarks.md#defaults). The tables
-// of stored models have these values, so a change would refuse those models.
+// Both rules take a small first step for a small gradient, which matters for
+// rare clicks (docs/reference/benchmarks.md#defaults). The tables of stored
+// models have these values, so a change would refuse those models.
 void SetDefaultOptimizer(JobFile& job) {
-  job.rule = "ftrl";
-  job.rule_params = {{"lr", job.kind().has_layers ? 0.1 : 0.25}};
+  if (!job.kind().has_layers) {
+    job.rule = "ftrl";
+    job.rule_params = {{"lr", 0.25}};
+    return;
+  }
+  // ftrl would lose the layers' initial values. This eps acts on mean gradients
+  // as its beta does on sums, and stays when `workers` rounds the batch up.
+  const auto batch = static_cast<double>(std::bit_floor(job.global_batch | 1));
+  job.rule = "adagrad";
+  job.rule_params = {{"lr", 0.1}, {"eps", 1 / batch}};
 }
 
 void ReadOptimizer(YamlMap& optimizer, JobFile& job) {
-  const std::string default_rule = job.rule;
+  if (optimizer.Find("rule") != nullptr) job.rule_params.clear();
   optimizer.Choice("rule", job.rule, ListOfferedRules());
-  if (default_rule.empty()) optimizer.Required();
-  if (job.rule != default_rule) job.rule_params.clear();
+  if (!job.continues()) optimizer.Required();
   optimizer.Map("clipping",
                 [&](YamlMap& map) { ReadClipping(map, job.clipping); });
   optimizer.Map("schedule",

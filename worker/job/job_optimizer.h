@@ -10,7 +10,7 @@ namespace paramo {
 void SetDefaultOptimizer(JobFile& job);
 
 // Reads the map `optimizer`: the rule with its hyper-parameters, clipping, and
-// the schedule. The default lr applies only to the default rule. Errors stay
+// the schedule. A stated rule gets none of the default parameters. Errors stay
 // with the map.
 void ReadOptimizer(YamlMap& optimizer, JobFile& job);
 

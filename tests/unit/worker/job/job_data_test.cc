@@ -90,6 +90,17 @@ TEST(JobData, OnlyTheColumnsAndTheKindAreRequired) {
   }
 }
 
+TEST(JobData, AStatedRuleGetsNoneOfTheDefaultParameters) {
+  const auto parse = [](const std::string& optimizer) {
+    const std::string job =
+        "job: a\nmodel: {kind: deepfm}\nworkers: 3\n"
+        "data: {format: csv, file: a, label: y, numeric: x}\noptimizer: ";
+    return ParseJobFile(job + optimizer, "f").value().rule_params;
+  };
+  EXPECT_EQ(parse("{lr: 1}").at("eps"), 1.0 / 256);
+  EXPECT_FALSE(parse("{rule: adagrad, lr: 1}").contains("eps"));
+}
+
 TEST(JobData, ReadsTheKeysOfATable) {
   const auto job = ParseWith({{"data.file", "[a, b]"},
                               {"data.test_file", "[c]"},
