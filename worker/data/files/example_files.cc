@@ -177,6 +177,30 @@ std::string ComparableName(const std::string& name) {
   return absl::AsciiStrToLower(StripPadding(NormalizeText(name)));
 }
 
+// Returns the feature columns of `format` that are not among `columns`.
+std::vector<std::string> ListAbsentColumns(
+    const std::vector<std::string>& columns, const ExampleFormat& format) {
+  std::set<std::string> known;
+  for (const std::string& name : columns) known.insert(ComparableName(name));
+  std::vector<std::string> absent;
+  for (const auto* names :
+       {&format.numeric, &format.categorical, &format.multi_valued}) {
+    for (const std::string& name : *names) {
+      if (!known.contains(ComparableName(name))) absent.push_back(name);
+    }
+  }
+  return absent;
+}
+
+// The last file is usually the newest, which has every column.
+bool HasLastFileAllColumns(const std::string& pattern,
+                           const ExampleFormat& format) {
+  const auto files = FindDataFiles(pattern);
+  if (!files.ok() || files->empty() || files->back().bytes == 0) return false;
+  const auto columns = ReadHeader(files->back(), format);
+  return columns.ok() && ListAbsentColumns(*columns, format).empty();
+}
+
 }  // namespace
 
 absl::StatusOr<std::vector<std::string>> ListDataFiles(
@@ -224,25 +248,20 @@ absl::StatusOr<std::vector<std::string>> ReadColumnNames(
 void WarnOfAbsentColumns(const std::string& pattern, ExampleFormat format) {
   if (!format.absent_is_missing || pattern.empty()) return;
   format.detect_parquet = true;
+  if (HasLastFileAllColumns(pattern, format)) return;
   const auto columns = ReadColumnNames(pattern, format);
   if (!columns.ok()) return;  // the reader reports this
-  std::set<std::string> known;
-  for (const std::string& name : *columns) known.insert(ComparableName(name));
-  for (const auto* names :
-       {&format.numeric, &format.categorical, &format.multi_valued}) {
-    for (const std::string& name : *names) {
-      if (known.contains(ComparableName(name))) continue;
-      const bool hashed = format.needs_label &&
-                          format.split == SplitRule::kValues &&
-                          std::ranges::count(format.added_columns, name) == 0;
-      LogWarning(
-          "%s: no file has the column %s, so all its values are missing%s",
-          Readable(pattern, 100), Quoted(name),
-          hashed ? ". The column helps to choose the held-out rows; if these "
-                   "files repeat rows of earlier runs, held-out figures are "
-                   "inflated. A model that starts with data.id avoids this"
-                 : "");
-    }
+  for (const std::string& name : ListAbsentColumns(*columns, format)) {
+    const bool hashed = format.needs_label &&
+                        format.split == SplitRule::kValues &&
+                        std::ranges::count(format.added_columns, name) == 0;
+    LogWarning("%s: no file has the column %s, so all its values are missing%s",
+               Readable(pattern, 100), Quoted(name),
+               hashed
+                   ? ". The column helps to choose the held-out rows; if these "
+                     "files repeat rows of earlier runs, held-out figures are "
+                     "inflated. A model that starts with data.id avoids this"
+                   : "");
   }
 }
 
