@@ -302,9 +302,11 @@ def test_a_killed_migration_is_repeated(local, cluster, name, faults):
 
 
 def write_overfitting_day(name, **keys):
-    """The test file has the opposite labels, so the first epoch is the best."""
-    frame = pd.read_csv("day.csv").query("user != 'fan'")
-    frame.assign(y=1 - frame.y).to_csv("test.csv", index=False)
+    """In the test file, the users who never click always do, so the first epoch
+    is the best. With both labels, the run would be worse than a constant."""
+    frame = pd.read_csv("day.csv")
+    frame = frame[frame.groupby("user").y.transform("max") == 0]
+    frame.assign(y=1).to_csv("test.csv", index=False)
     data = {"format": "csv", "file": "day.csv", "test_file": "test.csv"}
     worker_runs.write_job(data | {"id": "id"}, job=name, **BEST | keys)
 
