@@ -106,9 +106,12 @@ void CompareWithStart(const JobFile& job, const Sync& sync,
   }
   LogWarning(
       "this run made the model worse: %s; %s. Also check that this run's data "
-      "resembles the held-out data. Before the next run, return to the earlier "
-      "model with `paramo model resume` or --load-weights",
-      change, AdviseOnWorseRun(job, sync));
+      "resembles the held-out data. %s",
+      change, AdviseOnWorseRun(job, sync),
+      job.release.is_set()
+          ? "The gate decides whether the rise is too large to promote"
+          : "Before the next run, return to the earlier model with `paramo "
+            "model resume` or --load-weights");
 }
 
 }  // namespace paramo
