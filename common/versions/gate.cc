@@ -11,8 +11,9 @@
 namespace paramo::versions {
 namespace {
 
+// docs/internals/benchmarks.md#the-gate measures these limits.
 // A loss must rise by this share, and by this many standard errors.
-constexpr double kLossRiseMin = 0.02;
+constexpr double kLossRiseMin = 0.05;
 constexpr double kLossStandardErrors = 3;
 // For metrics that lack a standard error, as those of release 0.10.0 do.
 constexpr double kLossRiseWithoutError = 0.1;
@@ -24,7 +25,7 @@ constexpr size_t kEarlierDaysMax = 14;
 constexpr double kShareFactor = 2;
 constexpr double kShareFactorInFirstWeek = 3;
 constexpr size_t kWeekDays = 7;
-constexpr double kLabelStandardErrors = 4;
+constexpr double kLabelStandardErrors = 3;
 
 std::optional<double> MetricOf(const Version& version, const char* name) {
   const auto found = version.metrics.find(name);
@@ -78,10 +79,16 @@ std::vector<DayLabels> ListEarlierDays(const VersionList& list,
   return days;
 }
 
+// By chance, both days would have the variance of all their labels together.
 bool DiffersBeyondChance(const DayLabels& day, const DayLabels& other) {
-  const double error = std::max(day.deviation, other.deviation) *
-                       std::sqrt(1 / day.examples + 1 / other.examples);
-  return std::abs(day.mean - other.mean) > kLabelStandardErrors * error;
+  const double share = day.examples / (day.examples + other.examples);
+  const double gap = day.mean - other.mean;
+  const double variance = share * day.deviation * day.deviation +
+                          (1 - share) * other.deviation * other.deviation +
+                          share * (1 - share) * gap * gap;
+  const double error =
+      std::sqrt(variance * (1 / day.examples + 1 / other.examples));
+  return std::abs(gap) > kLabelStandardErrors * error;
 }
 
 // A regression's mean may be near zero, so its ratio means nothing.
