@@ -1,6 +1,5 @@
 // A job file with `release`: takes the steps of worker/release/day_plan.h until
 // the day's version is promoted or refused. Every worker runs all of this.
-#include <algorithm>
 #include <memory>
 #include <optional>
 #include <string>
@@ -28,13 +27,6 @@ constexpr int kDayTrainingsMax = 3;
 // Each training needs a beginning and a publish at most.
 constexpr int kLockedStepsMax = 2 * kDayTrainingsMax;
 
-bool WasPromoted(const versions::VersionList& list, const std::string& alias,
-                 uint64_t number) {
-  return std::ranges::any_of(list.history, [&](const auto& move) {
-    return move.alias == alias && move.to == number;
-  });
-}
-
 // Borrows its arguments. Threads: one.
 class DayRun {
  public:
@@ -55,6 +47,7 @@ class DayRun {
                               FetchDayFacts(cluster_, registry_, job_, input_));
       const DayStep step = ChooseDayStep(facts);
       if (step == DayStep::kNone) return Finish(facts);
+      if (step == DayStep::kRefuse) return RefuseRepeat(*facts.promoted);
       if (step == DayStep::kBegin || step == DayStep::kTrain) {
         PARAMO_RETURN_IF_ERROR(CheckMayTrainAgain(facts));
       }
@@ -154,18 +147,8 @@ class DayRun {
   absl::Status Promote(const DayFacts& facts) {
     const versions::Version& version = *facts.result;
     const std::string& alias = job_.release.alias;
-    // The scheduler's repeat of a day must not undo an operator's rollback.
-    const absl::Status passed =
-        WasPromoted(facts.list, alias, version.number)
-            ? absl::FailedPreconditionError(absl::StrCat(
-                  "version ", version.number, " has this day, and ", alias,
-                  " was moved back from it; correct the data or the job file, "
-                  "or use `paramo model promote`"))
-            : versions::CheckGate(facts.list, alias, version);
-    if (!passed.ok()) {
-      end_.is_refused = true;
-      return ReportEnd(version.run_id, passed);
-    }
+    const absl::Status passed = versions::CheckGate(facts.list, alias, version);
+    if (!passed.ok()) return Refuse(version, passed);
     const Result<AliasChange> change =
         ModelVersions(job_.table_prefix, job_.release.store)
             .Promote(absl::StrCat(version.number), {.alias = alias});
@@ -176,6 +159,19 @@ class DayRun {
       LogWarning("%s", warning);
     }
     return absl::OkStatus();
+  }
+
+  absl::Status RefuseRepeat(const versions::Version& version) {
+    const std::string reason = absl::StrCat(
+        "version ", version.number, " has this day, and ", job_.release.alias,
+        " was moved back from it; to train the day again, correct its data or "
+        "make any change to the job file");
+    return Refuse(version, absl::FailedPreconditionError(reason));
+  }
+
+  absl::Status Refuse(const versions::Version& version, absl::Status reason) {
+    end_.is_refused = true;
+    return ReportEnd(version.run_id, std::move(reason));
   }
 
   absl::Status Finish(const DayFacts& facts) {
@@ -200,9 +196,8 @@ class DayRun {
   }
 
   ProgressCallback WhileLocked() const {
-    return [this](const SnapshotProgress&) {
-      return !stop_ && lock_->is_held();
-    };
+    return
+        [this](const SnapshotProgress&) { return !stop_ && lock_->is_held(); };
   }
 
   Cluster& cluster_;

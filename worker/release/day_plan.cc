@@ -18,10 +18,25 @@
 namespace paramo {
 namespace {
 
+// These bits of a day hash its starting version, and the others its input.
+constexpr uint64_t kDayStartBits = (uint64_t{1} << 24) - 1;
+
+uint64_t HashDay(DayInput input, uint64_t start_snapshot) {
+  const uint64_t own = Mix64(Mix64(input.data) + input.settings);
+  return (own & ~kDayStartBits) | (Mix64(start_snapshot) & kDayStartBits) | 1;
+}
+
+bool WasPromoted(const versions::VersionList& list, const std::string& alias,
+                 uint64_t number) {
+  return std::ranges::any_of(list.history, [&](const auto& move) {
+    return move.alias == alias && move.to == number;
+  });
+}
+
 absl::Status AddStoreFacts(const versions::Registry& registry,
                            const JobFile& job, DayInput input,
                            DayFacts& facts) {
-  PARAMO_ASSIGN_OR_RETURN(facts.list, registry.FetchRecent());
+  PARAMO_ASSIGN_OR_RETURN(facts.list, registry.Fetch());
   if (facts.list.aliases.contains(job.release.alias)) {
     PARAMO_ASSIGN_OR_RETURN(facts.start, facts.list.Find(job.release.alias));
     PARAMO_ASSIGN_OR_RETURN(
@@ -33,9 +48,13 @@ absl::Status AddStoreFacts(const versions::Registry& registry,
   }
   const uint64_t start = facts.start ? facts.start->snapshot_id : 0;
   facts.data = input.data;
-  facts.day = Mix64(Mix64(Mix64(input.data) + input.settings) + start) | 1;
+  facts.day = HashDay(input, start);
   for (const auto& [number, version] : facts.list.versions) {
     if (version.day == facts.day) facts.result = version;
+    if ((version.day & ~kDayStartBits) == (facts.day & ~kDayStartBits) &&
+        WasPromoted(facts.list, job.release.alias, number)) {
+      facts.promoted = version;
+    }
   }
   return absl::OkStatus();
 }
@@ -105,6 +124,8 @@ absl::StatusOr<DayFacts> FetchDayFacts(Cluster& cluster,
 
 DayStep ChooseDayStep(const DayFacts& facts) {
   if (HasTrainedData(facts.trained_days, facts.data)) return DayStep::kNone;
+  // The scheduler's repeat of a day must not undo an operator's rollback.
+  if (facts.promoted) return DayStep::kRefuse;
   if (facts.result) return DayStep::kPromote;
   if (facts.open.day != facts.day) return DayStep::kBegin;
   if (facts.has_begun_training() && facts.run.phase == "finished") {

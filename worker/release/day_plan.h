@@ -32,8 +32,10 @@ struct DayFacts {
   std::optional<versions::Version> start;  // the alias's version
   std::string trained_days;                // the record of `start`
   uint64_t data = 0;
-  uint64_t day = 0;  // as in RunIdentity
+  uint64_t day = 0;                         // as in RunIdentity
   std::optional<versions::Version> result;  // the version of this day
+  // A version of the same input, from any start, that the alias has had.
+  std::optional<versions::Version> promoted;
 
   // Of the cluster.
   OpenDay open;
@@ -53,7 +55,7 @@ absl::StatusOr<DayFacts> FetchDayFacts(Cluster& cluster,
                                        const versions::Registry& registry,
                                        const JobFile& job, DayInput input);
 
-enum class DayStep { kBegin, kTrain, kPublish, kPromote, kNone };
+enum class DayStep { kBegin, kTrain, kPublish, kPromote, kRefuse, kNone };
 
 DayStep ChooseDayStep(const DayFacts& facts);
 

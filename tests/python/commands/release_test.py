@@ -139,6 +139,8 @@ def test_exactly_the_good_days_are_promoted(local, name, keys):
     write_day(6)
     day(workers=workers)
     assert result_of(local, name)[0] == 0
+    write_day(5)
+    assert "moved back" in day(status=NOT_PROMOTED, workers=workers)
     assert versions(name) == ([1, 2, 3, 4, 5], 5)
     assert scores(name) == pytest.approx(expected, abs=1e-6)
     trained = [x for x in cli(local, "history", name) if x.get("examples")]
