@@ -24,15 +24,25 @@ def loss(end, error=None):
     return metrics | ({"loss_change_error": error} if error else {})
 
 
+@pytest.fixture(scope="module")
+def name(tmp_path_factory, address, cluster):
+    """A small model without metrics, which all tests share."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.chdir(tmp_path_factory.mktemp("gated"))
+        Path("a.csv").write_text("y,user\n" + "0,a\n1,b\n" * 100)
+        write_job({"format": "csv", "file": "a.csv"}, job="gated")
+        run(JOB, f"--address={address}")
+    Records(cluster, "gated.model").commit({"run": None})
+    return "gated"
+
+
 @pytest.fixture
-def publish(tmp_path, monkeypatch, address, cluster, name):
-    """Publishes a small model with the given metrics and no others."""
+def publish(tmp_path, monkeypatch, cluster, name):
+    """Publishes the model with the given metrics, to the test's own store."""
     monkeypatch.chdir(tmp_path)
-    Path("a.csv").write_text("y,user\n" + "0,a\n1,b\n" * 100)
-    write_job({"format": "csv", "file": "a.csv"}, job=name)
-    run(JOB, f"--address={address}")
-    Records(cluster, f"{name}.model").commit({"run": None})
-    return lambda metrics: cluster.models.publish(name, "s", metrics=metrics)
+    return lambda metrics: cluster.models.publish(
+        name, "s", metrics=metrics, make_default=True
+    )
 
 
 WEEK = [share(0.05), share(0.07)] * 4
