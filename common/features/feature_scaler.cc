@@ -5,6 +5,8 @@
 #include <cstring>
 #include <vector>
 
+#include "common/features/time_columns.h"
+
 namespace paramo {
 namespace {
 
@@ -186,11 +188,13 @@ void FeatureScaler::ScaleExample(size_t example, SparseFeatures& sparse) const {
   float* const values = sparse.values.data();
   size_t i = sparse.offsets[example];
   if (scaling_ == Scaling::kStandard) {
-    const float limit =
-        limits_outliers_ ? Standardizer::kDeviationsMax : INFINITY;
     for (; i < end && fields[i] < numeric; ++i) {
       const std::optional<Standardizer> standardizer = Find(sparse.keys[i]);
       values[i] = standardizer.has_value() ? standardizer->Apply(values[i]) : 0;
+      if (!limits_outliers_ || !standardizer.has_value()) continue;
+      const float limit = IsTimeColumn(*standardizer)
+                              ? kTimeDeviationsMax
+                              : float{Standardizer::kDeviationsMax};
       values[i] = std::clamp(values[i], -limit, limit);
     }
     return;

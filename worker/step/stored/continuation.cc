@@ -7,6 +7,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/features/time_columns.h"
 #include "common/model/unseen_values.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
@@ -111,6 +112,13 @@ absl::Status ReadAndAdopt(const std::string& file, JobFile& job,
   return FitOptimizerState(job, state);
 }
 
+// Another unit of time would change the mean a thousandfold.
+bool HasOnlyTimePassed(const Standardizer& stored,
+                       const std::optional<Standardizer>& now) {
+  return now.has_value() && IsTimeColumn(stored) &&
+         std::abs(now->mean - stored.mean) < stored.mean / 2;
+}
+
 // Returns whether it has warned.
 bool WarnIfMoved(const std::string& name, const Standardizer& stored,
                  const std::optional<Standardizer>& now) {
@@ -125,7 +133,8 @@ bool WarnIfMoved(const std::string& name, const Standardizer& stored,
   }
   LogWarning(
       "column %s has moved far from the model's statistics: its mean is %g and "
-      "its standard deviation %g, but they were %g and %g; check its unit",
+      "its standard deviation %g, but they were %g and %g; check its unit, "
+      "or train a new model without a column that keeps growing",
       Quoted(name), now->mean, now->deviation, stored.mean, stored.deviation);
   return true;
 }
@@ -185,7 +194,11 @@ absl::Status AdoptStatistics(const ModelSchema& trained, const Workload& work) {
       LogWarning("all values of column %s are missing in the training data",
                  Quoted(name));
     }
-    WarnIfMoved(name, found->second, scaler.Observed(found->first));
+    const std::optional<Standardizer> now = scaler.Observed(found->first);
+    if (format.limits_outliers() && HasOnlyTimePassed(found->second, now)) {
+      continue;
+    }
+    WarnIfMoved(name, found->second, now);
   }
   if (!format.csv()) {  // LIBSVM may have millions, so one is enough
     for (const auto& [key, scale] : stored.features) {
