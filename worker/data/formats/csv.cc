@@ -159,7 +159,8 @@ class RowParser final : public LinesParser {
                        line_ > row_line_ ? kQuotingAdvice
                        : cells > layout_.names.size()
                            ? "; quote values that contain the delimiter"
-                           : "")};
+                           : "; if this is the last line, the file may be "
+                             "incomplete")};
     }
     if (Problem bad = ParseOtherColumns()) return bad;
     return ParseFeatures();
