@@ -124,7 +124,10 @@ def test_twelve_days_match_one_run_on_everything(address, name):
 @pytest.mark.parametrize("l2", [0, 3])
 def test_coin_flips_stay_near_one_half(l2):
     aucs = []
-    for day in twelve_days(0, "csv", model={"kind": "logistic", "l2": l2}):
+    keys = {"model": {"kind": "logistic", "l2": l2}}
+    if l2 == 0:  # a higher rate overfits so much that the run fails
+        keys["optimizer"] = {"rule": "adagrad", "lr": 0.03}
+    for day in twelve_days(0, "csv", **keys):
         log = train(*["--load-weights=m.npz"] * (day > 0))
         if day != QUIET:
             rows = int(re.search(r"held-out data: (\d+)", log)[1])
@@ -249,14 +252,16 @@ def write_deepfm_job(file, epochs, l2, lr=0.2, **keys):
 def test_l2_lets_daily_runs_of_deepfm_find_interactions(epochs):
     labels = write_days_with_interactions()
 
-    def auc(days, l2):
+    def auc(days, l2, seed=1):
         for number, day in enumerate(days):
-            write_deepfm_job(f"day{day}.csv", epochs, l2)
+            write_deepfm_job(f"day{day}.csv", epochs, l2, seed=seed)
             train(*["--load-weights=m.npz"] * (number > 0))
         return roc_auc_score(labels, predict("later.csv"))
 
     def gap(l2):
-        return auc(["*"], l2) - auc(range(12), l2)
+        # The initial weights alone move the daily runs' AUC by up to 0.02.
+        daily = [auc(range(12), l2, seed) for seed in (1, 2, 3)]
+        return auc(["*"], l2) - np.mean(daily)
 
     # The gap without l2 comes from the order of the data.
     excess = gap(10) - 0.015
@@ -317,8 +322,10 @@ def test_the_next_day_of_a_timetable_is_no_overlap(workers):
         flights = np.tile(range(900), days)
         late = random.random(len(flights)) < 0.25
         note = "x" * (1300 // days)  # large enough for shares
-        write(f"{file}.csv",
-              pd.DataFrame({"y": late, "user": flights, "note": note}))
+        write(
+            f"{file}.csv",
+            pd.DataFrame({"y": late, "user": flights, "note": note}),
+        )
     for file in "history", "1", "2":
         data = CSV | {"file": f"{file}.csv", "test_file": "test.csv"}
         write_job(data, workers=workers, model={"kind": "logistic", "l2": 30})

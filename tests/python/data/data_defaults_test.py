@@ -71,6 +71,28 @@ def test_one_pass_with_a_sentinel_is_as_good_as_scikit_learn(kind):
     assert log_loss(new.y, scores) < 1.02 * best
 
 
+def test_a_timestamp_is_not_extended_to_later_days():
+    write({"numeric": ["price", "time"], "categorical": "ad"})
+    for day in range(4):
+        frame = make_clicks(20_000, seed=day)
+        frame["time"] = np.linspace(day, day + 1, len(frame)) * 86400 + 1.7e9
+        frame.to_csv("a.csv", index=False)
+        if day > 0:
+            mean = predict("a.csv").mean()
+            assert mean == pytest.approx(frame.y.mean(), rel=0.25)
+        assert "moved far" not in train(*[LOAD] * (day > 0))
+    frame.assign(time=1.7e9 + 1.2 * 86400).to_csv("second.csv", index=False)
+    assert list(predict("a.csv")) == list(predict("second.csv"))
+    frame.assign(time=frame.time * 1000).to_csv("a.csv", index=False)
+    assert "`time` has moved far" in train(LOAD)
+
+
+def test_a_torn_last_line_says_that_the_file_may_be_incomplete():
+    Path("a.csv").write_text("y,ad,price\n" + "0,a,1\n1,b,2\n" * 20 + "1,b")
+    write({"categorical": "ad"})
+    assert "the file may be incomplete. If few rows" in train(status=1)
+
+
 def test_a_stored_model_keeps_its_scaling():
     make_clicks(2000).to_csv("a.csv", index=False)
     write({"numeric": "price", "scaling": "log"})

@@ -87,7 +87,7 @@ def test_another_separator_is_refused_unless_the_job_states_its_own(form):
     assert "separator" not in log  # the model knows the whole cells
     write_job(data | {"multi_valued": "seen", "separator": "^"})
     assert "separator" not in train()
-    write_part("new.parquet", {"seen": ["1;2"] * 20})
+    write_part("new.parquet", {"seen": ["1;2"] * 20, "user": ["a"] * 20})
     Path("new.csv").write_text("seen,user\n" + "1;2,a\n" * 20)
     _, log = run(f"--predict=new.{form}", "--load-weights=m.npz", status=1)
     assert re.findall(warning, log) == [("seen", '";"')]

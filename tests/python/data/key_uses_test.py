@@ -7,6 +7,7 @@ import shutil
 from pathlib import Path
 
 import numpy as np
+import pandas as pd
 import pytest
 from data import use_tags_test as use_tags
 from data.use_tags_test import (
@@ -34,6 +35,15 @@ def write_day(name, day, columns=1, batch=12, **keys):
     use_tags.write_day(name, day, columns, **keys)
     job = json.loads(Path("job.yaml").read_text())
     job["data"] |= {"global_batch": batch, "batches_per_data_shard": 2}
+    Path("job.yaml").write_text(json.dumps(job))
+
+
+def evaluate_one_class():
+    """Hundreds of copies of a column overfit, but no constant is compared."""
+    frame = pd.read_csv("day.csv", nrows=50)
+    frame[frame.y == 0].to_csv("test.csv", index=False)
+    job = json.loads(Path("job.yaml").read_text())
+    job["data"]["test_file"] = "test.csv"
     Path("job.yaml").write_text(json.dumps(job))
 
 
@@ -66,6 +76,7 @@ def test_three_shares_with_several_parts_train_like_one_process(name):
             batch=60,
             workers=3,
         )
+        evaluate_one_class()
         train(*[LOAD] * day)
         with contextlib.ExitStack() as stack:
             peers = [stack.enter_context(started(JOB)) for _ in range(2)]

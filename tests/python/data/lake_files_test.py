@@ -100,6 +100,7 @@ def test_patterns_select_what_duckdb_selects(upload):
     expected["_temp*"] = [99]
     for root in ("", upload("t")):
         assert {glob: users(f"{root}t/{glob}") for glob in expected} == expected
+    Path("t/x/empty.parquet").unlink()
     write_job({"file": "t/*"})
     train()
 

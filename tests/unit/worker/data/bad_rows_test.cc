@@ -222,8 +222,9 @@ TEST_F(BadRowsTest, SharesReportTheRowsAndPlacesOfOneReader) {
 TEST_F(BadRowsTest, ARestartedWorkerSkipsTheSameRows) {
   const TextFile file(MakeLog({{300, "1,5,1,\"a"}, {7000, "1,inf,1,a"}}));
   const auto first = Load(file, 3).value();
-  const auto again = Load(file, 3, /*resume=*/true).value();
   EXPECT_THAT(log_, HasSubstr(":7000: `inf`"));
+  const auto again = Load(file, 3, /*resume=*/true).value();
+  EXPECT_THAT(log_, HasSubstr(":7000: `...` in column `x`"));
   EXPECT_THAT(again.bad_rows.by_cause, ElementsAre(0, 1, 1, 0, 0, 0, 0));
   EXPECT_EQ(LabelsOf(*again.train).value(), LabelsOf(*first.train).value());
 }
@@ -289,6 +290,7 @@ TEST_F(BadRowsTest, AWrongGuessOfARowsStartIsNoBadRow) {
   std::map<int, std::string> lines = {{9000, "1,5"}};
   for (int line = 10; line < 3000; ++line) lines[line] = row + "\"";
   format_.max_bad_rows.rows = 1;
+  format_.stated.quote = true;
   const auto data = Load(TextFile(MakeLog(lines)), 3);
   ASSERT_TRUE(data.ok()) << data.status();
   EXPECT_EQ(data->bad_rows.Total(), 1u);

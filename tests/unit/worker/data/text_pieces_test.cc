@@ -8,7 +8,6 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
-#include "tests/unit/worker/data/read_examples.h"
 #include "tests/unit/worker/data/text_file.h"
 #include "worker/data/files/example_files.h"
 
@@ -55,7 +54,9 @@ class TextPiecesTest : public testing::Test {
     sink.threads = threads;
     sink.text_bytes = bytes;
     testing::internal::CaptureStderr();
-    const absl::Status status = ReadExamples(file.path(), format_, sink);
+    const auto blocks = ListDataBlocks(file.path(), format_, UINT64_MAX);
+    const auto read = ReadBlock(blocks.value().front(), format_, sink);
+    const absl::Status status = read.ok() ? read->misread : read.status();
     std::istringstream log(testing::internal::GetCapturedStderr());
     for (std::string line; std::getline(log, line);) {
       if (line.find("(first at") == std::string::npos) continue;
@@ -98,9 +99,10 @@ TEST_F(TextPiecesTest, ChecksOfAColumnSeeAllPieces) {
   EXPECT_THAT(ReadInAllWays(text + "1;12;\n"),
               testing::AllOf(
                   testing::HasSubstr("read as examples: 1 (first at line 10)"),
-                  testing::HasSubstr("decimal point: 8 (first at line 2)")));
+                  testing::HasSubstr(":10: the row holds the totals")));
+  EXPECT_THAT(ReadInAllWays(text), testing::HasSubstr(":2: all points of"));
   EXPECT_THAT(ReadInAllWays(text + "1;0.5;a\n"),
-              testing::Not(testing::HasSubstr("decimal point")));
+              testing::Not(testing::HasSubstr("all points of")));
 }
 
 TEST_F(TextPiecesTest, RandomLinesDoNotDependOnThePieces) {
