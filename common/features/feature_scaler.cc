@@ -192,10 +192,10 @@ void FeatureScaler::ScaleExample(size_t example, SparseFeatures& sparse) const {
       const std::optional<Standardizer> standardizer = Find(sparse.keys[i]);
       values[i] = standardizer.has_value() ? standardizer->Apply(values[i]) : 0;
       if (!limits_outliers_ || !standardizer.has_value()) continue;
-      const float limit = IsTimeColumn(*standardizer)
-                              ? kTimeDeviationsMax
-                              : float{Standardizer::kDeviationsMax};
-      values[i] = std::clamp(values[i], -limit, limit);
+      constexpr float kLimit = Standardizer::kDeviationsMax;
+      values[i] = IsTimeColumn(*standardizer)
+                      ? FadeDistantTime(values[i])
+                      : std::clamp(values[i], -kLimit, kLimit);
     }
     return;
   }

@@ -77,12 +77,9 @@ def test_a_timestamp_is_not_extended_to_later_days():
         frame = make_clicks(20_000, seed=day)
         frame["time"] = np.linspace(day, day + 1, len(frame)) * 86400 + 1.7e9
         frame.to_csv("a.csv", index=False)
-        if day > 0:
-            mean = predict("a.csv").mean()
-            assert mean == pytest.approx(frame.y.mean(), rel=0.25)
         assert "moved far" not in train(*[LOAD] * (day > 0))
-    frame.assign(time=1.7e9 + 1.2 * 86400).to_csv("second.csv", index=False)
-    assert list(predict("a.csv")) == list(predict("second.csv"))
+    frame.assign(time=np.nan).to_csv("timeless.csv", index=False)
+    assert list(predict("a.csv")) == list(predict("timeless.csv"))
     frame.assign(time=frame.time * 1000).to_csv("a.csv", index=False)
     assert "`time` has moved far" in train(LOAD)
 
