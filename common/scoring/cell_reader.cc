@@ -185,11 +185,20 @@ absl::Status CellReader::ReadJoinedItems(const Element& cell,
 
 absl::Status CellReader::ReadListCell(absl::string_view text,
                                       std::vector<Feature>& out) {
-  const size_t first = out.size();
-  if (!AppendItems(text, keys_[field_], field_, format_, out, literal_)) {
-    return BadCell(Quoted(text), kMalformedList);
+  // A list such as {a,b} is no literal, and its marks bound its items.
+  const auto list =
+      ParseListLiteral(RewriteTupleOrSet(text).value_or(std::string(text)),
+                       ListSource::kUnknown, items_left_);
+  const auto is_mark = [this](char c) {
+    return c == ',' || c == format_.separator[0];
+  };
+  PARAMO_RETURN_IF_ERROR(SpendItems(
+      list.ok() ? list->size() : std::ranges::count_if(text, is_mark) + 1));
+  if (AppendItems(text, keys_[field_], field_, format_, out, literal_)) {
+    return absl::OkStatus();
   }
-  return SpendItems(out.size() - first);
+  return list.ok() ? BadCell(Quoted(text), kMalformedList)
+                   : BadList(list.status());
 }
 
 absl::Status CellReader::ReadItems(Cell items, std::vector<Feature>& out) {
