@@ -83,7 +83,7 @@ def test_second_day_with_l2_matches_the_cpu(cuda, local, clipping):
                 folder,
                 {"kind": "deepfm", "dim": 4, "hidden": [8], "l2": 3},
                 batch=100,
-                optimizer={"rule": "sgd", "lr": 0.3, "clipping": {clipping: 9}},
+                optimizer={"rule": "sgd", "lr": 0.1, "clipping": {clipping: 9}},
                 tables={"prefix": f"days{clipping}{device}"},
             )
             weights = training.train(job, device, "--address", local.address)

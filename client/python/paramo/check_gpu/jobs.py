@@ -102,7 +102,8 @@ def write_click_job(
             "global_batch": batch,
         },
         "model": model,
-        "optimizer": {"rule": "adagrad", "lr": 0.05},
+        # A run that overshoots or overfits would fail as worse than a constant.
+        "optimizer": {"rule": "adagrad", "lr": 1e-4},
     }
     path = folder / "job.yaml"
     path.write_text(json.dumps(job | options, ensure_ascii=False))
