@@ -170,7 +170,8 @@ def test_the_kept_model_is_the_evaluated_model(sync, address, name):
     with keys that have no rows yet."""
     frame = pd.read_csv("a").assign(user=range(1000))
     frame.to_csv("a", index=False)
-    frame.assign(y=~frame.y).to_csv("b", index=False)  # epoch 1 is the best
+    # Epoch 1 is the best. With both labels, it would be worse than a constant.
+    frame[~frame.y].assign(y=True).to_csv("b", index=False)
     data = {"file": "a", "test_file": "b", "partition": "contiguous"}
     data |= {"global_batch": 20, "batches_per_data_shard": 30}
     keys = {"job": name, "workers": 2, "sync": sync, "model": DEEP}
