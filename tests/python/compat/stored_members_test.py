@@ -23,6 +23,8 @@ def test_copysets_stay_and_removed_members_are_refused(release, tmp_path):
     ):
         stored = json.loads((tmp_path / "stored.json").read_text())
         first, *former, last = stored["members"]
+        # Otherwise the replicas of a server that starts last are replaced.
+        nodes.coordinator_flags.append("--restart-grace=5m")
         nodes.start()
         nodes.settle()
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
