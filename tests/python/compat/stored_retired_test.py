@@ -61,9 +61,11 @@ def test_a_file_with_ftrl_of_version_1_trains_on(nodes):
 def test_a_federation_keeps_its_key_function(nodes):
     """Key version 2 would give the category `7.0` the key of `7`."""
     job = "--job=clinics.yaml", f"--address={nodes.address}"
-    with worker_runs.started(*job, "--site=north") as site:
-        worker_runs.run(*job, "--save-weights=new.npz")
-        worker_runs.finish(site)
+    with worker_runs.started(*job, "--save-weights=new.npz") as owner:
+        # Until the owner has added the second round, a site finds no work.
+        assert any("expects 1 sites" in line for line in owner.stderr)
+        worker_runs.run(*job, "--site=north")
+        worker_runs.finish(owner)
     wanted = np.array(Path("clinics.txt").read_text().split(), float)
     for file in "new.npz", "clinics.npz":
         scores = worker_runs.predict("monday.csv", f"--load-weights={file}")
