@@ -32,9 +32,10 @@ def days(tmp_path, monkeypatch):
     random = np.random.default_rng(1)
     effects = random.normal(0, 1.5, size=100)
     for name in "first", "good", "bad", "test":
-        user = random.integers(100, size=1000)
-        y = random.logistic(size=1000) < effects[user] * (name != "bad")
-        weight = random.integers(1, 4, size=1000)
+        rows = 8000 if name == "test" else 1000  # so that a rise is clear
+        user = random.integers(100, size=rows)
+        y = random.logistic(size=rows) < effects[user] * (name != "bad")
+        weight = random.integers(1, 4, size=rows)
         frame = pd.DataFrame({"y": 1 * y, "user": user, "w": weight})
         frame.to_csv(name, index=False)
 
