@@ -44,11 +44,11 @@ absl::Status CheckLastRun(Cluster& cluster, const std::string& model,
   PARAMO_RETURN_IF_ERROR(client::ToAbsl(found.status()));
   const RunRecord run = ParseRunRecord((*found)["run"].value);
   if (!run.error.empty()) {
-    return absl::FailedPreconditionError(absl::StrCat(
-        "the last run of model ", Printable(model),
-        " has failed: ", Readable(run.error, kErrorBytesMax),
-        ". Train it again, or go back with `paramo model resume`",
-        kToForcePublish));
+    return absl::FailedPreconditionError(
+        absl::StrCat("the last run of model ", Printable(model),
+                     " has failed: ", Readable(run.error, kErrorBytesMax),
+                     ". Train it again, or go back with `paramo model resume`",
+                     kToForcePublish));
   }
   if (run.anew != model || found->contains(kVersionsRecord)) {
     return absl::OkStatus();
@@ -60,8 +60,8 @@ absl::Status CheckNoDataLoss(Cluster& cluster, const ModelInfo& model) {
   const std::vector<std::string> losses = cluster.DescribeLosses(model.tables);
   if (losses.empty()) return absl::OkStatus();
   return absl::FailedPreconditionError(
-      absl::StrCat("model ", Printable(model.name), " may be damaged: ",
-                   losses.front(), kToForcePublish));
+      absl::StrCat("model ", Printable(model.name),
+                   " may be damaged: ", losses.front(), kToForcePublish));
 }
 
 }  // namespace paramo::model

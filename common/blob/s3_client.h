@@ -58,7 +58,7 @@ class S3Client {
   HttpClient http_;
   CredentialCache credentials_;
   std::atomic<bool> was_throttled_{false};  // orders no other data
-  std::atomic<int64_t> skew_seconds_{0};  // relaxed: a number on its own
+  std::atomic<int64_t> skew_seconds_{0};    // relaxed: a number on its own
 };
 
 }  // namespace paramo

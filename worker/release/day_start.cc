@@ -62,8 +62,8 @@ absl::Status LoadStartVersion(Cluster& cluster, const JobFile& job,
                               const ProgressCallback& go_on) {
   const versions::Version& start = *facts.start;
   // Loading takes long, and makes the next version write all rows again.
-  const bool is_loaded = start.run_id != 0 && facts.run.id == start.run_id &&
-                         !facts.is_damaged;
+  const bool is_loaded =
+      start.run_id != 0 && facts.run.id == start.run_id && !facts.is_damaged;
   LogInfo("the day starts from version %d, which is %s of model %s%s",
           start.number, job.release.alias, job.table_prefix,
           is_loaded ? "" : "; loading it");

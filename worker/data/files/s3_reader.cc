@@ -106,9 +106,8 @@ absl::Status S3Reader::Read(ObjectRange range, absl::Span<char> out) {
     const std::shared_ptr<Request> request = AdvanceTo(range);
     // Another thread may have abandoned the request.
     if (request == nullptr || absl::IsCancelled(request->body().status())) {
-      PARAMO_ASSIGN_OR_RETURN(
-          const std::string body,
-          Fetch(range, [] { return StopFlag().load(); }));
+      PARAMO_ASSIGN_OR_RETURN(const std::string body,
+                              Fetch(range, [] { return StopFlag().load(); }));
       body.copy(out.data(), out.size());
       break;
     }

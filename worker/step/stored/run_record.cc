@@ -22,7 +22,7 @@
 namespace paramo {
 namespace {
 
-constexpr size_t kTrainedDayBytes = 17;  // 16 digits and a line feed
+constexpr size_t kTrainedDayBytes = 17;   // 16 digits and a line feed
 constexpr size_t kTrainedDaysMax = 4000;  // ten years, or five months of hours
 
 std::string TrainedDayLine(uint64_t data) {

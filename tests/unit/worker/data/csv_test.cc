@@ -350,21 +350,20 @@ TEST_F(CsvTest, AListHasTheItemsOfItsJoinedText) {
   format_.multi_valued = {"c"};
   format_.reading_version = kReadingVersion;
   format_.quote = 0;
-  for (const auto& [list, joined] :
-       {std::pair("[3, 17]", "3|17"),
-        {"{3,17,NULL}", "3|17"},
-        {"[ 3 17]", "3|17"},
-        {"[3.0, 17.5, None]", "3|17.5"},
-        {"(3, 17)", "3|17"},
-        {"('a',)", "a"},
-        {"(None, 'a')", "a"},
-        {"{'a', 'b c'}", "a|b c"},
-        {R"(["a,b","\u00e9"])", "a,b|é"},
-        {R"({a,"b, \"c"})", R"(a|b, "c)"},
-        {"[new york, men's]", "new york|men's"},
-        {"[a|b]", "a|b"},
-        {"[]", ""},
-        {"set()", ""}}) {
+  for (const auto& [list, joined] : {std::pair("[3, 17]", "3|17"),
+                                     {"{3,17,NULL}", "3|17"},
+                                     {"[ 3 17]", "3|17"},
+                                     {"[3.0, 17.5, None]", "3|17.5"},
+                                     {"(3, 17)", "3|17"},
+                                     {"('a',)", "a"},
+                                     {"(None, 'a')", "a"},
+                                     {"{'a', 'b c'}", "a|b c"},
+                                     {R"(["a,b","\u00e9"])", "a,b|é"},
+                                     {R"({a,"b, \"c"})", R"(a|b, "c)"},
+                                     {"[new york, men's]", "new york|men's"},
+                                     {"[a|b]", "a|b"},
+                                     {"[]", ""},
+                                     {"set()", ""}}) {
     ASSERT_EQ(Read(absl::StrCat("y\tc\n1\t", joined)), absl::OkStatus());
     const std::vector<uint64_t> expected = keys_;
     ASSERT_EQ(Read(absl::StrCat("y\tc\n1\t", list)), absl::OkStatus()) << list;
@@ -380,10 +379,9 @@ TEST_F(CsvTest, AListHasTheItemsOfItsJoinedText) {
 
 TEST_F(CsvTest, ReadsTheDatesOfLogsAndTheNullsOfDates) {
   constexpr float kTime = 1704467045.0F;  // 2024-01-05 15:04:05
-  for (const auto& [text, expected] :
-       {std::pair("1/5/2024, 3:04:05 PM", kTime),
-        {"05/Jan/2024:16:04:05 +0100", kTime},
-        {"20240105", 1704412800.0F}}) {
+  for (const auto& [text, expected] : {std::pair("1/5/2024, 3:04:05 PM", kTime),
+                                       {"05/Jan/2024:16:04:05 +0100", kTime},
+                                       {"20240105", 1704412800.0F}}) {
     float seconds = 0;
     EXPECT_TRUE(ParseNumberCell(text, false, seconds, DateOrder::kMonthFirst));
     EXPECT_EQ(seconds, expected) << text;
