@@ -74,7 +74,7 @@ class DayRun {
             " keeps changing or stays damaged; run one day at a time, and see "
             "`paramo cluster losses`"));
       }
-      const absl::Status status =
+      absl::Status status =
           step == DayStep::kBegin ? Begin(facts) : Publish(facts);
       lock_ = nullptr;
       return status;

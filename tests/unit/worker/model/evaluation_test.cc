@@ -181,6 +181,7 @@ FeatureScaler FitInTwoParts(const std::vector<float>& values) {
 TEST(FeatureScalerTest, LeavesOutSentinelsAndLimitsThem) {
   for (const float base : {20.0F, 1e9F}) {
     std::vector<float> values;
+    values.reserve(1002);
     for (int i = 0; i < 1000; ++i) {
       values.push_back(base + base / 400 * (i % 9));
     }
