@@ -137,8 +137,10 @@ def keep_tables(address, name, folder):
 
 def test_the_newer_tables_can_stay(ranks, address, cluster, name, tmp_path):
     ranks.run(2, fail_after_checkpoint, address, name, tmp_path / "saved")
-    with pytest.raises(paramo.FailedPrecondition, match="optimizer.publish"):
+    with pytest.raises(paramo.FailedPrecondition, match="has failed"):
         cluster.models.publish(name, tmp_path / "versions")
+    with pytest.raises(paramo.FailedPrecondition, match="optimizer.publish"):
+        cluster.models.publish(name, tmp_path / "versions", force=True)
     tables = {"items.weight": one_process(STEPS[:5])["items.weight"]}
     for found in ranks.run(2, keep_tables, address, name, tmp_path / "saved"):
         torch.testing.assert_close(found, {**one_process(STEPS[:2]), **tables})
