@@ -49,6 +49,8 @@ def write_day(name, day, columns=0, note="", **keys):
     data = {"format": "csv", "file": "day.csv", "id": "id"}
     keys = {"job": name, "model": {"kind": "logistic", "l2": 1}} | keys
     keys.setdefault("epochs", 1)
+    if columns:  # a model that learns these labels is worse than a constant
+        keys.setdefault("optimizer", {"rule": "adagrad", "lr": 0.001})
     worker_runs.write_job(data | {"categorical": list(features)}, **keys)
 
 
