@@ -38,7 +38,7 @@ _METRIC_NAMES_MAX = 16  # kRunMetricNamesMax
 def _describe_error(error: BaseException | None) -> str:
     """A file name in the message may have bytes that are not UTF-8."""
     text = " ".join(f"{type(error).__name__}: {error}"[:500].split())
-    return text.encode(errors="backslashreplace").decode()
+    return text.removesuffix(":").encode(errors="backslashreplace").decode()
 
 
 def _is_failure(error: BaseException | None) -> bool:
