@@ -458,6 +458,13 @@ def start_worker(job, version):
         return job.start(count=1)
 
 
+def check_model(job, workers, version, ignored=()):
+    """The release that begins a model decides its first bias."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PARAMO_BIN", BIN[version])
+        job.check(workers, ignored=ignored)
+
+
 def write_job(nodes, data, root, strategy, **keys):
     job = strategy_test.Job(nodes.address, "job", data, root)
     job.write(strategy, sparse=True, **keys)
@@ -482,8 +489,10 @@ def test_a_worker_of_another_release_is_refused(
         )
         (refused,) = start_worker(job, second)
         assert refused.wait(TIMEOUT) != 0
-        assert "start them all with one release" in job.log(refused)
-        job.check(workers + start_worker(job, first))
+        # A released worker cannot read the data as a new model does.
+        reason = "with one release" if first == "released" else "data differ"
+        assert reason in job.log(refused)
+        check_model(job, workers + start_worker(job, first), first)
 
 
 # A killed hybrid repeats the steps since its save, unlike the reference.
@@ -503,7 +512,8 @@ def test_a_worker_resumes_the_job_of_a_released_worker(
         for name in "coordinator", "server-1":
             nodes.upgrade(name)
         # A job that began again would train more than the reference does.
-        job.check(start_worker(job, "current"))
+        # The current worker's schema has a further candidate for the delimiter.
+        check_model(job, start_worker(job, "current"), "released", ["schema"])
 
 
 def test_an_older_server_is_refused(tmp_path):
