@@ -15,6 +15,16 @@ namespace paramo::client {
 
 using Coordinator = v1::Coordinator::Stub;
 
+namespace {
+
+// For a method that coordinators of the last release lack.
+absl::Status RevealUnimplemented(const absl::Status& status) {
+  if (!status.GetPayload(kUnknownMethod).has_value()) return status;
+  return absl::UnimplementedError("the coordinator is of an earlier release");
+}
+
+}  // namespace
+
 Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
                                                   absl::Duration timeout) {
   v1::CreateTableRequest request;
@@ -302,15 +312,17 @@ Answer<v1::PublishRestoreReply> Control::PublishRestore(
 
 absl::Status Control::RecordErasedKeys(const v1::ErasedKeys& keys,
                                        absl::Duration timeout) {
-  return Ask<v1::RecordErasedKeysReply>(&v1::Snapshots::Stub::RecordErasedKeys,
-                                        keys, timeout)
-      .status();
+  const auto reply = Ask<v1::RecordErasedKeysReply>(
+      &v1::Snapshots::Stub::RecordErasedKeys, keys, timeout);
+  return RevealUnimplemented(reply.status());
 }
 
 Answer<v1::ListErasedKeysReply> Control::ListErasedKeys(
     const v1::ListErasedKeysRequest& request, absl::Duration timeout) {
-  return Ask<v1::ListErasedKeysReply>(&v1::Snapshots::Stub::ListErasedKeys,
-                                      request, timeout);
+  auto reply = Ask<v1::ListErasedKeysReply>(
+      &v1::Snapshots::Stub::ListErasedKeys, request, timeout);
+  if (!reply.ok()) return RevealUnimplemented(reply.status());
+  return reply;
 }
 
 Answer<v1::CopyId> Control::StartCopy(const v1::StartCopyRequest& request,
