@@ -168,7 +168,8 @@ class RunRecorder:
             if self._state.model and team().size > 1:
                 check_shareable(self._state.model.module)
             with self._store.records.reusing():
-                self._store.note_failure(None)
+                if self._state.decision.plan.keeps:
+                    self._store.note_failure(None)
                 if self.label:
                     self._mark_step(self.label, not team().own_rank)
                 if self._attempt:
