@@ -133,7 +133,9 @@ def test_milliseconds_for_seconds_show_under_every_scaling(
         times = [NOW + 86_400 * day + 60 * row for row in range(400)]
         columns = {"y": [0, 1] * 200, "time": times}
         data = csv_data(tmp_path, columns, numeric="time", scaling=scaling)
-        keys = {"model": {"kind": "logistic"}}
+        # Unscaled times diverge at any usual rate.
+        optimizer = {"rule": "sgd", "lr": 1e-20}
+        keys = {"model": {"kind": "logistic"}, "optimizer": optimizer}
         store = train(cluster, address, name, tmp_path, data, **keys)
     with ScoringGroup(name, store) as group:
         scores(group, {"time": [str(NOW), str(NOW + 86_400 * 12)]})
