@@ -1,6 +1,7 @@
 """A server deletes its copy of a shard that has moved to other servers."""
 
 import contextlib
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -43,14 +44,28 @@ class Growing(StorageCluster):
             self.pushes += 1
             assert (table.pull(KEYS) == self.pushes).all()
 
-    def grow(self):
-        """Adds a server, and waits until an old server has lost a replica."""
+    def grow(self, transfers=False):
+        """Adds a server, and waits until an old server has lost a replica.
+
+        `transfers` hands a shard to it by command, which does not wait for a
+        running snapshot as rebalancing does.
+        """
         old = len(self.servers)
         self.servers.append(f"server-{old + 1}")
         self.start()
+        if transfers:
+            wait_until(self._try_transfer, CLI_PERIOD)
         self.settle()
         held = [x["replicas"] for x in self.cli("server", "list")]
         assert min(held) > 0 and sum(held) == 2 * old * old
+
+    def _try_transfer(self):
+        for shard in "0", "1":
+            # It is refused until the shard's copy is complete.
+            with contextlib.suppress(subprocess.CalledProcessError):
+                self.cli("shard", "transfer", shard, "--to=2")
+                return True
+        return False
 
     def table_bytes(self):
         """Returns the tables' memory on all servers."""
@@ -111,7 +126,7 @@ def test_a_snapshot_is_complete_although_its_copy_is_deleted(tmp_path):
         with nodes.faults.hold("server.snapshot.writing") as hold:
             request = pool.submit(client.snapshot, "s", store)
             hold.wait()
-            nodes.grow()
+            nodes.grow(transfers=True)
             before = nodes.table_bytes()
             nodes.deletions.release()
             wait_until(lambda: nodes.table_bytes() < 0.8 * before, CLI_PERIOD)
