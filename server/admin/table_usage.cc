@@ -28,7 +28,8 @@ struct TableUsage::Count {
       sums.size_bytes +=
           static_cast<double>(std::max<uint64_t>(table->bytes(), all));
       sums.keys += table->hits().keys();
-      sums.reads += table->hits().reads();
+      // Reads of the past say nothing about a table that is all in memory now.
+      if (table->has_cold()) sums.reads += table->hits().reads();
       reading.traffic_bytes[id] += static_cast<double>(
           table->hits().keys_total() * config.dim * sizeof(float));
     }

@@ -369,7 +369,7 @@ void Session::Respond(Stream& stream, SideCall::Bytes message) {
     return Finish(stream,
                   absl::ResourceExhaustedError(
                       "too many replies are waiting for this client; send "
-                      "fewer calls at once, or raise --memory-limit"));
+                      "fewer calls at once, or give the server more memory"));
   }
   unsent_bytes_ += message->size();
   stream.messages.push_back({std::move(message), std::move(charge)});

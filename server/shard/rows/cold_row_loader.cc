@@ -73,13 +73,14 @@ Refusal ColdRowLoader::Load(SectionTask& task) {
         bytes += BytesOf(part.table(), part.pinned->cold.size());
     }
     if (bytes > memory_->load_bytes_max()) {
-      return {absl::ResourceExhaustedError(absl::StrCat(
-                  "the request needs ", bytes,
-                  " bytes of evicted rows on one shard, and the server loads "
-                  "at most ",
-                  memory_->load_bytes_max(),
-                  "; send fewer keys at a time, or raise --memory-limit")),
-              wire::Reason::kTooLarge};
+      return {
+          absl::ResourceExhaustedError(absl::StrCat(
+              "the request needs ", bytes,
+              " bytes of evicted rows on one shard, and the server loads "
+              "at most ",
+              memory_->load_bytes_max(),
+              "; send fewer keys at a time, or give the server more memory")),
+          wire::Reason::kTooLarge};
     }
     if (!Enter(task.is_pull ? memory_->read_gate() : memory_->push_gate(),
                bytes, task.ticket)) {

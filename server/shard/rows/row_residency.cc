@@ -85,7 +85,7 @@ void RowResidency::Expire(absl::Duration now) {
     const char* why =
         ColdRowLoader::AwaitsTicket(*task)
             ? "other requests use the memory for loading evicted rows; "
-              "send fewer at once, or raise --memory-limit"
+              "send fewer at once, or give the server more memory"
             : "rows of the request are still being read from the store";
     options_.refuse(
         task, {absl::DeadlineExceededError(why), wire::Reason::kDeadline});
