@@ -62,6 +62,13 @@ std::string InitializerText(const v1::Initializer& initializer) {
     case v1::Initializer::XAVIER:
       return absl::StrCat(kind, ":", initializer.fan_in(), ",",
                           initializer.fan_out());
+    case v1::Initializer::UNIFORM_RANGE:
+      return absl::StrCat("uniform:", initializer.low(), ",",
+                          initializer.high());
+    case v1::Initializer::TRUNCATED_NORMAL:
+      return absl::StrCat("truncated-normal:", initializer.mean(), ",",
+                          initializer.a(), ",", initializer.low(), ",",
+                          initializer.high());
     default:
       return kind;
   }

@@ -30,16 +30,13 @@ absl::StatusOr<LayeredTable> MakeEmptyTable(const v1::ManifestTable& stored,
                                             const LoaderOptions& options) {
   constexpr std::array kCodecOfStorage = {"f32", "f16", "bf16"};
   const v1::TableSpec& spec = stored.spec();
-  const v1::Initializer& initializer = spec.initializer();
   LayeredTable table;
   table.name = spec.name();
   table.dim = spec.dim();
   table.rows = stored.rows();
   table.shape = {spec.tensor().shape().begin(), spec.tensor().shape().end()};
   table.seed = spec.seed();
-  table.initializer = {static_cast<Initializer::Kind>(initializer.kind()),
-                       initializer.a(), initializer.fan_in(),
-                       initializer.fan_out()};
+  table.initializer = InitializerOf(spec.initializer());
   // Every process has all rows of the other tables, without rounding.
   const bool is_sparse =
       table.shape.empty() &&

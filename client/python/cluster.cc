@@ -50,6 +50,9 @@ TableSpec SpecOf(const py::dict& in) {
   Take(in, "init_a", spec.initializer.a);
   Take(in, "init_fan_in", spec.initializer.fan_in);
   Take(in, "init_fan_out", spec.initializer.fan_out);
+  Take(in, "init_mean", spec.initializer.mean);
+  Take(in, "init_low", spec.initializer.low);
+  Take(in, "init_high", spec.initializer.high);
   TakeEnum(in, "non_finite", spec.non_finite.policy);
   Take(in, "non_finite_clip", spec.non_finite.clip);
   TakeEnum(in, "schedule", spec.schedule.kind);
@@ -99,9 +102,9 @@ py::dict DictOf(const TableInfo& info) {
       kKinds.at(static_cast<size_t>(schedule.kind)), schedule.warmup,
       schedule.period, schedule.decay, schedule.floor);
   const auto& initializer = spec.initializer;
-  out["initializer"] =
-      py::make_tuple(static_cast<int>(initializer.kind), initializer.a,
-                     initializer.fan_in, initializer.fan_out);
+  out["initializer"] = py::make_tuple(
+      static_cast<int>(initializer.kind), initializer.a, initializer.fan_in,
+      initializer.fan_out, initializer.mean, initializer.low, initializer.high);
   py::dict slots;
   for (const Slot& slot : SlotsOf(spec)) slots[slot.name.c_str()] = slot.floats;
   out["slots"] = slots;

@@ -4,4 +4,4 @@ paramo_library(common/update
           rmsprop.cc rowwise_adagrad.cc rule.cc schedule.cc sgd.cc
           uncorrected_adam.cc last_block.cc
   DEPS paramo::common_base paramo::common_rules absl::statusor absl::strings
-  PRIVATE_DEPS PkgConfig::HWY)
+  PRIVATE_DEPS paramo::proto PkgConfig::HWY)

@@ -1,11 +1,14 @@
 #include "common/update/initializer.h"
 
+#include <algorithm>
 #include <cmath>
 #include <cstring>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/limits.h"
 #include "common/base/random.h"
 #include "common/update/normal_quantile.h"
+#include "paramo/v1/cluster.pb.h"
 
 namespace paramo {
 namespace {
@@ -35,19 +38,66 @@ void FillUniform(uint64_t state, double width, void* out, uint32_t dim) {
 }
 
 // 52 bits and a half: p is exact, never 0 or 1, and symmetric about 1/2.
+double DrawFraction(uint64_t state, uint64_t index) {
+  const uint64_t bits = Mix64(state + index * kSplitMixStep);
+  return (static_cast<double>(bits >> 12) + 0.5) * 0x1p-52;
+}
+
 void FillNormal(uint64_t state, double deviation, void* out, uint32_t dim) {
   for (uint32_t i = 0; i < dim; ++i) {
-    const uint64_t bits = Mix64(state + i * kSplitMixStep);
-    const double p = (static_cast<double>(bits >> 12) + 0.5) * 0x1p-52;
+    const double p = DrawFraction(state, i);
     StoreFloat(out, i, static_cast<float>(deviation * NormalQuantile(p)));
   }
+}
+
+void FillUniformRange(uint64_t state, double low, double high, void* out,
+                      uint32_t dim) {
+  for (uint32_t i = 0; i < dim; ++i) {
+    const double value = std::fma(DrawFraction(state, i), high - low, low);
+    StoreFloat(out, i, static_cast<float>(value));
+  }
+}
+
+// Draws an element again until it lies within the bounds.
+void FillTruncatedNormal(uint64_t state, const Initializer& normal, void* out,
+                         uint32_t dim) {
+  for (uint32_t i = 0; i < dim; ++i) {
+    for (uint64_t index = i;; index += kDimMax) {
+      const double value = std::fma(NormalQuantile(DrawFraction(state, index)),
+                                    normal.a, normal.mean);
+      if (value < normal.low || value > normal.high) continue;
+      StoreFloat(out, i, static_cast<float>(value));
+      break;
+    }
+  }
+}
+
+absl::Status ValidateBounds(const Initializer& x) {
+  if (!(-kMagnitudeMax <= x.low && x.low < x.high && x.high <= kMagnitudeMax)) {
+    return absl::InvalidArgumentError(absl::StrCat(
+        "initializer: low = ", x.low, " must be below high = ", x.high,
+        ", and both must lie within +-", kMagnitudeMax));
+  }
+  if (x.kind == Initializer::Kind::kUniformRange) return absl::OkStatus();
+  // Then at least 1% of the draws lie within the bounds.
+  const double covered =
+      std::min(x.high, x.mean + x.a) - std::max(x.low, x.mean - x.a);
+  if (std::isfinite(x.mean) && x.a > 0 && covered >= x.a / 20) {
+    return absl::OkStatus();
+  }
+  return absl::InvalidArgumentError(
+      absl::StrCat("initializer: [", x.low, ", ", x.high,
+                   "] holds almost none of the normal distribution with mean ",
+                   x.mean, " and standard deviation ", x.a,
+                   "; widen the bounds, or use a uniform range"));
 }
 
 }  // namespace
 
 absl::Status Initializer::Validate() const {
   // Negated comparisons, so that NaN fails them.
-  const bool is_width = kind == Kind::kUniform || kind == Kind::kNormal;
+  const bool is_width = kind == Kind::kUniform || kind == Kind::kNormal ||
+                        kind == Kind::kTruncatedNormal;
   if ((is_width || kind == Kind::kConstant) &&
       !(std::fabs(a) <= kMagnitudeMax)) {
     return absl::InvalidArgumentError(absl::StrCat(
@@ -62,12 +112,12 @@ absl::Status Initializer::Validate() const {
         "initializer: xavier needs fan_in and fan_out, the widths of the "
         "layers it connects");
   }
-  if (kind > Kind::kXavier) {
-    return absl::InvalidArgumentError(absl::StrCat(
-        "initializer: kind ", static_cast<uint32_t>(kind),
-        " is unknown (zeros, constant, uniform, normal, xavier: 0 to 4)"));
+  if (kind > Kind::kTruncatedNormal) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("initializer: kind ", static_cast<uint32_t>(kind),
+                     " is unknown; 0 to 6 are defined"));
   }
-  return absl::OkStatus();
+  return kind >= Kind::kUniformRange ? ValidateBounds(*this) : absl::OkStatus();
 }
 
 void Initializer::Fill(uint64_t seed, Key key, void* out, uint32_t dim) const {
@@ -85,12 +135,21 @@ void Initializer::Fill(uint64_t seed, Key key, void* out, uint32_t dim) const {
       const double fans = static_cast<double>(uint64_t{fan_in} + fan_out);
       return FillUniform(state, std::sqrt(6.0 / fans), out, dim);
     }
+    case Kind::kUniformRange:
+      return FillUniformRange(state, low, high, out, dim);
+    case Kind::kTruncatedNormal:
+      return FillTruncatedNormal(state, *this, out, dim);
   }
 }
 
-bool operator==(const Initializer& x, const Initializer& y) {
-  return x.kind == y.kind && x.a == y.a && x.fan_in == y.fan_in &&
-         x.fan_out == y.fan_out;
+Initializer InitializerOf(const v1::Initializer& stored) {
+  return {.kind = static_cast<Initializer::Kind>(stored.kind()),
+          .a = stored.a(),
+          .fan_in = stored.fan_in(),
+          .fan_out = stored.fan_out(),
+          .mean = stored.mean(),
+          .low = stored.low(),
+          .high = stored.high()};
 }
 
 }  // namespace paramo

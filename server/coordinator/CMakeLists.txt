@@ -45,7 +45,7 @@ paramo_library(server/coordinator COLD
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics
        paramo::common_health paramo::common_snapshot paramo::common_transport paramo::common_wire
   PRIVATE_DEPS paramo::common_rocks paramo::common_routing paramo::common_text paramo::common_versions
-               paramo::common_rules paramo::proto_etcd paramo::proto_grpc
+               paramo::common_rules paramo::common_update paramo::proto_etcd paramo::proto_grpc
                paramo::common_config paramo_dashboard_files OpenSSL::Crypto paramo::server_federated RocksDB::rocksdb-shared)
 
 # The main also links the update rules, to check tables against them.

@@ -4,6 +4,7 @@
 #include "common/base/limits.h"
 #include "common/base/release.h"
 #include "common/base/status.h"
+#include "common/routing/server_releases.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
@@ -123,6 +124,8 @@ void Core::CreateTable(const v1::CreateTableRequest& request,
   quotas_.Review(*published_, now);  // a drop may just have made room
   const absl::Status room = quotas_.CheckNewTables(request, *published_);
   if (!room.ok()) return Reply(std::move(done), room);
+  const absl::Status known = CheckServersKnowInitializers(*published_, request);
+  if (!known.ok()) return Reply(std::move(done), known);
   Answer answer;
   answer.done = std::move(done);
   answer.status = CreateAllTables(*catalogue_, request, *reply);

@@ -182,11 +182,7 @@ absl::StatusOr<std::shared_ptr<const TableConfig>> MakeTableConfig(
   config->name = spec.name();
   config->dim = spec.dim();
   PARAMO_ASSIGN_OR_RETURN(config->rule, ReadRule(spec));
-  config->initializer.kind =
-      static_cast<Initializer::Kind>(spec.initializer().kind());
-  config->initializer.a = spec.initializer().a();
-  config->initializer.fan_in = spec.initializer().fan_in();
-  config->initializer.fan_out = spec.initializer().fan_out();
+  config->initializer = InitializerOf(spec.initializer());
   PARAMO_RETURN_IF_ERROR(config->initializer.Validate());
   config->seed = spec.seed();
   config->memory_budget = spec.memory_budget();

@@ -120,7 +120,10 @@ int RunTableCreate(const Args& args) {
       .Texts("param", table.params, "a hyperparameter of the rule; repeatable")
       .Unit("NAME=NUMBER")
       .FlagOnly();
-  config.Text("init", table.init, "constant|uniform|normal:A, xavier:I,O")
+  config
+      .Text("init", table.init,
+            "constant|uniform|normal:A, uniform:LOW,HIGH, xavier:I,O, "
+            "truncated-normal:MEAN,STD,LOW,HIGH")
       .Unit("KIND")
       .FlagOnly();
   config

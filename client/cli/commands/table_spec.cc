@@ -71,7 +71,9 @@ absl::Status ReadInitializer(const std::string& text,
   const absl::Status bad = absl::InvalidArgumentError(
       absl::StrCat("--init: `", Printable(text, 64),
                    "` is not one of zeros, constant:A, "
-                   "uniform:A, normal:A, xavier:IN,OUT, e.g. uniform:0.01"));
+                   "uniform:A, uniform:LOW,HIGH, normal:A, "
+                   "truncated-normal:MEAN,STD,LOW,HIGH, xavier:IN,OUT, e.g. "
+                   "uniform:0.01"));
   if (kind == "zeros") {
     initializer.set_kind(v1::Initializer::ZEROS);
     return rest.empty() ? absl::OkStatus() : bad;
@@ -86,9 +88,28 @@ absl::Status ReadInitializer(const std::string& text,
     initializer.set_fan_out(static_cast<uint32_t>(*out));
     return absl::OkStatus();
   }
-  auto a = ParseNumber(rest, {});
-  if (!a.ok()) return bad;
-  initializer.set_a(*a);
+  std::vector<double> numbers;
+  for (absl::string_view part : absl::StrSplit(rest, ',')) {
+    auto number = ParseNumber(part, {});
+    if (!number.ok()) return bad;
+    numbers.push_back(*number);
+  }
+  if (kind == "uniform" && numbers.size() == 2) {
+    initializer.set_kind(v1::Initializer::UNIFORM_RANGE);
+    initializer.set_low(numbers[0]);
+    initializer.set_high(numbers[1]);
+    return absl::OkStatus();
+  }
+  if (kind == "truncated-normal" && numbers.size() == 4) {
+    initializer.set_kind(v1::Initializer::TRUNCATED_NORMAL);
+    initializer.set_mean(numbers[0]);
+    initializer.set_a(numbers[1]);
+    initializer.set_low(numbers[2]);
+    initializer.set_high(numbers[3]);
+    return absl::OkStatus();
+  }
+  if (numbers.size() != 1) return bad;
+  initializer.set_a(numbers[0]);
   if (kind == "constant") {
     initializer.set_kind(v1::Initializer::CONSTANT);
   } else if (kind == "uniform") {

@@ -101,6 +101,9 @@ absl::Status ToProto(const TableSpec& spec, v1::TableSpec& out) {
   initializer.set_a(spec.initializer.a);
   initializer.set_fan_in(spec.initializer.fan_in);
   initializer.set_fan_out(spec.initializer.fan_out);
+  initializer.set_mean(spec.initializer.mean);
+  initializer.set_low(spec.initializer.low);
+  initializer.set_high(spec.initializer.high);
   ToProto(spec.non_finite, *out.mutable_non_finite());
   out.set_seed(spec.seed);
   ToProto(spec.clipping, *out.mutable_clipping());
@@ -199,6 +202,9 @@ absl::StatusOr<TableInfo> FromProto(const v1::Table& table) {
   spec.initializer.a = in.initializer().a();
   spec.initializer.fan_in = in.initializer().fan_in();
   spec.initializer.fan_out = in.initializer().fan_out();
+  spec.initializer.mean = in.initializer().mean();
+  spec.initializer.low = in.initializer().low();
+  spec.initializer.high = in.initializer().high();
   spec.non_finite.policy = static_cast<NonFinite::Policy>(
       static_cast<int>(in.non_finite().policy()));
   spec.non_finite.clip = in.non_finite().clip();

@@ -31,11 +31,17 @@ struct Initializer {
     kUniform = 2,   // [-a, a)
     kNormal = 3,    // mean 0, standard deviation a
     kXavier = 4,    // uniform in +-sqrt(6 / (fan_in + fan_out))
+
+    kUniformRange = 5,     // uniform in [low, high]
+    kTruncatedNormal = 6,  // mean, standard deviation a, within [low, high]
   };
   Kind kind = Kind::kZeros;
   double a = 0;
   uint32_t fan_in = 0;
   uint32_t fan_out = 0;
+  double mean = 0;
+  double low = 0;
+  double high = 0;
 };
 
 // What to do with a NaN or an infinity in a gradient.

@@ -34,8 +34,8 @@ from paramo.row_state import RowBatch
 from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
                           Constant, Initializer, Momentum, Nesterov, Normal,
                           PartialRowwiseAdam, RMSprop, Round, RowwiseAdagrad,
-                          Rule, Schedule, Sync, UncorrectedAdam, Uniform,
-                          Xavier, Zeros)
+                          Rule, Schedule, Sync, TruncatedNormal,
+                          UncorrectedAdam, Uniform, UniformRange, Xavier, Zeros)
 from paramo.serving import (Lookup, Replicas, ServedTable, ServedTopK,
                             ServedVersion)
 from paramo.snapshot import (CreatedSnapshot, RestorePlan, SnapshotInfo,
@@ -64,7 +64,8 @@ __all__ = [
     "ServedTopK", "ServedVersion", "SessionExpired", "Shard",
     "SnapshotInfo", "SnapshotProgress", "SnapshotSchedule", "SnapshotStore",
     "StaleRead", "Sync", "Table", "TopK", "Unauthenticated", "Unavailable",
-    "UncorrectedAdam", "Uniform", "Xavier", "Zeros", "connect",
+    "TruncatedNormal", "UncorrectedAdam", "Uniform", "UniformRange", "Xavier",
+    "Zeros", "connect",
     "AliasChange", "Version", "Versions",
     "feature_key",
 ]

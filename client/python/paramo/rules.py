@@ -195,6 +195,40 @@ class Normal(Initializer):
 
 
 @dataclass(frozen=True)
+class UniformRange(Initializer):
+    """Uniform in [low, high]. `low` must be below `high`."""
+
+    kind: ClassVar[int] = 5
+    low: float
+    high: float
+
+    def spec(self) -> dict[str, float | int]:
+        return {"init": self.kind, "init_low": float(self.low),
+                "init_high": float(self.high)}
+
+
+@dataclass(frozen=True)
+class TruncatedNormal(Initializer):
+    """The part of a normal distribution that lies in [low, high].
+
+    The arguments are those of `torch.nn.init.trunc_normal_`: the bounds are
+    values, and not multiples of `std`. Bounds that cover less than `std` / 20
+    of [mean - std, mean + std] are refused when the table is created.
+    """
+
+    kind: ClassVar[int] = 6
+    mean: float
+    std: float
+    low: float
+    high: float
+
+    def spec(self) -> dict[str, float | int]:
+        return {"init": self.kind, "init_a": float(self.std),
+                "init_mean": float(self.mean), "init_low": float(self.low),
+                "init_high": float(self.high)}
+
+
+@dataclass(frozen=True)
 class Xavier(Initializer):
     """Uniform in +-sqrt(6 / (fan_in + fan_out))."""
 

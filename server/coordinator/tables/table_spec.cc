@@ -1,5 +1,6 @@
 #include "server/coordinator/tables/table_spec.h"
 
+#include <algorithm>
 #include <cfloat>
 #include <cmath>
 #include <vector>
@@ -13,6 +14,7 @@
 #include "common/routing/features.h"
 #include "common/routing/storage_formats.h"
 #include "common/rules/rule_table.h"
+#include "common/update/initializer.h"
 #include "paramo/v1/cluster.pb.h"
 #include "server/coordinator/validate.h"
 
@@ -54,7 +56,7 @@ absl::Status ValidateInitializer(const v1::Initializer& init) {
   if (!v1::Initializer::Kind_IsValid(init.kind())) {
     return absl::InvalidArgumentError(
         absl::StrCat("initializer.kind ", static_cast<int>(init.kind()),
-                     " is unknown; 0 to 4 are defined"));
+                     " is unknown; 0 to 6 are defined"));
   }
   bool is_width = init.kind() == v1::Initializer::UNIFORM ||
                   init.kind() == v1::Initializer::NORMAL;
@@ -70,7 +72,7 @@ absl::Status ValidateInitializer(const v1::Initializer& init) {
         "initializer.fan_in and fan_out are 0; xavier needs them, except for "
         "a tensor of two dimensions");
   }
-  return absl::OkStatus();
+  return InitializerOf(init).Validate();
 }
 
 absl::Status ValidateStorage(const v1::TableSpec& spec) {
@@ -90,6 +92,14 @@ absl::Status ValidateStorage(const v1::TableSpec& spec) {
   if (init.kind() == v1::Initializer::ZEROS ||
       init.kind() == v1::Initializer::XAVIER) {
     return absl::OkStatus();
+  }
+  if (init.kind() >= v1::Initializer::UNIFORM_RANGE) {
+    if (std::max(-init.low(), init.high()) <= format.value_max) {
+      return absl::OkStatus();
+    }
+    return absl::InvalidArgumentError(absl::StrCat(
+        "initializer.low and high exceed the range of storage ", format.name,
+        "; use a magnitude of at most ", format.value_max, ", or bf16"));
   }
   // A normal initializer draws values of up to 8.3 standard deviations.
   const double a_max = init.kind() == v1::Initializer::NORMAL
@@ -261,6 +271,9 @@ std::string DescribeDifference(const v1::TableSpec& there,
   difference.Compare("initializer.fan_in", init.fan_in(), init_asked.fan_in());
   difference.Compare("initializer.fan_out", init.fan_out(),
                      init_asked.fan_out());
+  difference.Compare("initializer.mean", init.mean(), init_asked.mean());
+  difference.Compare("initializer.low", init.low(), init_asked.low());
+  difference.Compare("initializer.high", init.high(), init_asked.high());
   difference.Compare("non_finite.policy",
                      v1::NonFinite::Policy_Name(there.non_finite().policy()),
                      v1::NonFinite::Policy_Name(asked.non_finite().policy()));

@@ -18,8 +18,10 @@ from paramo.rules import (
     Initializer,
     Normal,
     Rule,
+    TruncatedNormal,
     UncorrectedAdam,
     Uniform,
+    UniformRange,
     Xavier,
     Zeros,
 )
@@ -234,8 +236,16 @@ def limits_of(table: Table) -> dict[str, Any]:
 
 
 def initializer_of(table: Table) -> Initializer:
-    kind, a, fan_in, fan_out = table._core.info["initializer"]
-    known = Zeros(), Constant(a), Uniform(a), Normal(a), Xavier(fan_in, fan_out)
+    kind, a, fan_in, fan_out, mean, low, high = table._core.info["initializer"]
+    known = (
+        Zeros(),
+        Constant(a),
+        Uniform(a),
+        Normal(a),
+        Xavier(fan_in, fan_out),
+        UniformRange(low, high),
+        TruncatedNormal(mean, a, low, high),
+    )
     return next(x for x in known if x.kind == kind)
 
 
