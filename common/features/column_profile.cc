@@ -6,6 +6,7 @@
 #include "absl/strings/match.h"
 #include "common/base/log.h"
 #include "common/features/cell_values.h"
+#include "common/features/date_cells.h"
 #include "common/text/unicode.h"
 
 namespace paramo {
@@ -123,6 +124,7 @@ ColumnProfiler::ColumnProfiler(const ExampleFormat& format)
     : keys_(ProfileKeys(format)),
       numeric_fields_(format.numeric_fields()),
       single_fields_(numeric_fields_ + format.categorical.size()),
+      date_orders_(ListDateOrders(format)),
       reads_lists_(format.reads_lists()),
       missing_hash_(HashOfText("", format)),
       fields_(keys_.size()) {
@@ -139,7 +141,10 @@ void ColumnProfiler::Observe(const Example& example) {
   for (; next != end && next->field < numeric_fields_; ++next) {
     ColumnProfile& profile = fields_[next->field];
     profile.min = std::min(profile.min, next->value);
-    profile.max = std::max(profile.max, next->value);
+    if (next->value <= profile.max) continue;
+    profile.max = next->value;
+    // Parsing every cell a second time would be slow.
+    if (HasDate(example, next->field)) profile.traits |= ColumnProfile::kTime;
   }
   for (size_t field = numeric_fields_; field < fields_.size(); ++field) {
     uint32_t& traits = fields_[field].traits;
@@ -161,6 +166,13 @@ void ColumnProfiler::MergeInto(ColumnProfiles& sum) const {
   for (size_t field = 0; field < fields_.size(); ++field) {
     sum[keys_[field]].Merge(fields_[field]);
   }
+}
+
+bool ColumnProfiler::HasDate(const Example& example, size_t field) const {
+  if (field >= date_orders_.size()) return false;  // LIBSVM
+  return date_orders_[field] != DateOrder::kUnknown ||
+         (field < example.cells.size() &&
+          ParseDateCell(example.cells[field], DateOrder::kUnknown).has_value());
 }
 
 uint32_t ColumnProfiler::TraitsOfCategory(uint64_t hash) const {

@@ -37,10 +37,11 @@ struct ColumnProfile {
     kMissing = 1,        // a cell of categories was missing or empty
     kNullWord = 2,       // a category was one of kNullWords
     kBracketedText = 4,  // a multi-valued cell in brackets was read as text
-    kList = 8,           // this and the following are types of Parquet
+    kList = 8,           // this and the next three are types of Parquet
     kDecimal = 16,
     kDuration = 32,
     kFloat32 = 64,
+    kTime = 128,  // a numeric column has dates (time_columns.h)
   };
 
   float min = INFINITY;  // of the unscaled numbers; above `max` if none
@@ -90,12 +91,14 @@ class ColumnProfiler {
   void MergeInto(ColumnProfiles& sum) const;
 
  private:
+  bool HasDate(const Example& example, size_t field) const;
   // `hash` is a category's key minus the key of its column.
   uint32_t TraitsOfCategory(uint64_t hash) const;
 
   const std::vector<uint64_t> keys_;
   const size_t numeric_fields_;
   const size_t single_fields_;
+  const std::vector<DateOrder> date_orders_;  // by numeric field
   const bool reads_lists_;
   const uint64_t missing_hash_;
   uint64_t word_hashes_[std::size(kNullWords)] = {};

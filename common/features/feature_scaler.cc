@@ -191,11 +191,16 @@ void FeatureScaler::ScaleExample(size_t example, SparseFeatures& sparse) const {
     for (; i < end && fields[i] < numeric; ++i) {
       const std::optional<Standardizer> standardizer = Find(sparse.keys[i]);
       values[i] = standardizer.has_value() ? standardizer->Apply(values[i]) : 0;
-      if (!limits_outliers_ || !standardizer.has_value()) continue;
+      // This spares most values the search for their profile.
+      if (!limits_outliers_ || std::abs(values[i]) <= kNearTimeDeviations) {
+        continue;
+      }
+      const bool is_time =
+          IsTimeColumn(columns_, sparse.keys[i]) ||
+          (kept_.has_value() && IsTimeColumn(kept_->columns, sparse.keys[i]));
       constexpr float kLimit = Standardizer::kDeviationsMax;
-      values[i] = IsTimeColumn(*standardizer)
-                      ? FadeDistantTime(values[i])
-                      : std::clamp(values[i], -kLimit, kLimit);
+      values[i] = is_time ? FadeDistantTime(values[i])
+                          : std::clamp(values[i], -kLimit, kLimit);
     }
     return;
   }

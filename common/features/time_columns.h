@@ -4,23 +4,28 @@
 
 #include <algorithm>
 #include <cmath>
+#include <cstdint>
 
-#include "common/features/feature_scaler.h"
+#include "common/features/column_profile.h"
 
 namespace paramo {
 
-// Takes a standardized time. Evenly spread times lie within 1.73 deviations.
-// Those beyond 2 fade to 0 at 4, because a large constant would act as a second
-// and noisy bias. The fade is gradual, so that daily training can follow it.
+// Evenly spread times lie within 1.73 deviations of their mean.
+inline constexpr float kNearTimeDeviations = 2;
+
+// Takes a standardized time. A distant one fades to 0, because a large constant
+// would act as a second and noisy bias. The fade is gradual, so that daily
+// training can follow it.
 inline float FadeDistantTime(float time) {
   const float distance = std::abs(time);
-  return std::copysign(std::clamp(4 - distance, 0.0F, distance), time);
+  const float faded = 2 * kNearTimeDeviations - distance;
+  return std::copysign(std::clamp(faded, 0.0F, distance), time);
 }
 
-// Whether a column has dates, or times since 1970 in seconds or a finer unit,
-// of at most a few years. A large counter matches too, and grows likewise.
-inline bool IsTimeColumn(const Standardizer& statistics) {
-  return statistics.mean > 1e9 && statistics.deviation < statistics.mean / 50;
+// Whether training has read dates in the numeric column with this key.
+inline bool IsTimeColumn(const ColumnProfiles& profiles, uint64_t key) {
+  const auto found = profiles.find(key);
+  return found != profiles.end() && found->second.has(ColumnProfile::kTime);
 }
 
 }  // namespace paramo

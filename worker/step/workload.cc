@@ -5,6 +5,9 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/features/time_columns.h"
+#include "common/text/feature_key.h"
+#include "common/text/unicode.h"
 #include "worker/data/files/byte_source.h"
 #include "worker/data/formats/idx_dataset.h"
 #include "worker/data/indexed_dataset.h"
@@ -65,6 +68,30 @@ ClassifierData ClassifierDataOf(const Workload& work) {
           .cache_dir = job.cache_dir};
 }
 
+// Only a date fades on later days (time_columns.h). A time that is written as a
+// plain number would outgrow the statistics of a model's first day.
+absl::Status CheckNoTimeAsNumber(const ScalingStatistics& statistics,
+                                 const ExampleFormat& format) {
+  for (const std::string& name : format.numeric) {
+    const uint64_t key = ColumnKey(name, format.key_version);
+    const auto found = statistics.features.find(key);
+    if (found == statistics.features.end() ||
+        IsTimeColumn(statistics.columns, key)) {
+      continue;
+    }
+    // 10^9 seconds since 1970 are in 2001, and a 50th of them is about a year.
+    const auto [mean, deviation] = found->second;
+    if (mean <= 1e9 || deviation >= mean / 50) continue;
+    return absl::InvalidArgumentError(absl::StrCat(
+        "column ", Quoted(name),
+        " may be a time since 1970, which would outgrow the first day's "
+        "scaling. Remove it from data.numeric, or write it as a date (in "
+        "Parquet, of type timestamp). If it is no time, set `data.scaling: "
+        "standard`"));
+  }
+  return absl::OkStatus();
+}
+
 absl::Status AddClassifier(LabelledData data, Workload& work) {
   const JobFile& job = work.job;
   work.train = std::move(data.train);
@@ -84,8 +111,12 @@ absl::Status AddClassifier(LabelledData data, Workload& work) {
   work.scaler = data.scaler;
   // For a trained model, AdoptStatistics warns, and includes the earlier runs.
   if (job.example_format.earlier == nullptr) {
-    WarnOfNullWords(work.scaler->ComputeStatistics().columns,
-                    job.example_format);
+    const ScalingStatistics statistics = work.scaler->ComputeStatistics();
+    WarnOfNullWords(statistics.columns, job.example_format);
+    if (job.release.is_set() && !job.example_format.stated.scaling) {
+      PARAMO_RETURN_IF_ERROR(
+          CheckNoTimeAsNumber(statistics, job.example_format));
+    }
   }
   work.sparse = MakeClassifier(
       work.devices != nullptr
@@ -184,9 +215,10 @@ absl::StatusOr<Workload> ListWorkload(JobFile job, const DeviceChoice& device) {
   return work;
 }
 
-absl::StatusOr<std::string> ComputeTrainingSummary(
-    const Workload& work, const RowSource& rows,
-    const Evaluation& evaluation, SummaryKeys keys) {
+absl::StatusOr<std::string> ComputeTrainingSummary(const Workload& work,
+                                                   const RowSource& rows,
+                                                   const Evaluation& evaluation,
+                                                   SummaryKeys keys) {
   if (work.split == SplitRule::kOrder) return "";
   PARAMO_ASSIGN_OR_RETURN(
       TrainingSummary summary,

@@ -71,17 +71,36 @@ def test_one_pass_with_a_sentinel_is_as_good_as_scikit_learn(kind):
     assert log_loss(new.y, scores) < 1.02 * best
 
 
-def test_a_timestamp_is_not_extended_to_later_days():
-    write({"numeric": ["price", "time"], "categorical": "ad"})
+@pytest.mark.parametrize(
+    "kind", ["csv", pytest.param("parquet", marks=needs_parquet)]
+)
+def test_a_timestamp_is_not_extended_to_later_days(kind):
+    def save(rows: pd.DataFrame, name: str = "a") -> str:
+        getattr(rows, f"to_{kind}")(f"{name}.{kind}", index=False)
+        return f"{name}.{kind}"
+
+    columns = {"numeric": ["price", "time"], "categorical": "ad"}
+    write(columns | {"format": kind, "file": f"a.{kind}"})
     for day in range(4):
         frame = make_clicks(20_000, seed=day)
-        frame["time"] = np.linspace(day, day + 1, len(frame)) * 86400 + 1.7e9
-        frame.to_csv("a.csv", index=False)
+        seconds = np.linspace(day, day + 1, len(frame)) * 86400 + 1.7e9
+        frame["time"] = pd.to_datetime(seconds.round(), unit="s")
+        file = save(frame)
         assert "moved far" not in train(*[LOAD] * (day > 0))
-    frame.assign(time=np.nan).to_csv("timeless.csv", index=False)
-    assert list(predict("a.csv")) == list(predict("timeless.csv"))
-    frame.assign(time=frame.time * 1000).to_csv("a.csv", index=False)
+    timeless = save(frame.assign(time=np.nan), "timeless")
+    assert list(predict(file)) == list(predict(timeless))
+    save(frame.assign(time=seconds * 1000))
     assert "`time` has moved far" in train(LOAD)
+
+
+def test_a_large_number_is_not_taken_for_a_timestamp():
+    deviations = np.random.default_rng(0).normal(size=5000)
+    frame = pd.DataFrame({"y": 1 * (deviations > 1), "z": deviations})
+    frame = frame.assign(used=16e9 + 1e8 * frame.z).sort_values("z")
+    frame.to_csv("a.csv", index=False)
+    write({"numeric": "used"})
+    train()
+    assert (np.diff(predict("a.csv")) >= 0).all()
 
 
 def test_a_torn_last_line_says_that_the_file_may_be_incomplete():

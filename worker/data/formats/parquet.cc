@@ -287,6 +287,10 @@ class ParquetFile::RowBuilder final : public Position {
     const ParquetField& field = fields[index];
     if (role <= kCategories && typed()) {
       types_[column.key].traits = TraitsOfType(field);
+      if (role == kNumeric && (field.type.starts_with("timestamp") ||
+                               field.type.starts_with("date"))) {
+        types_[column.key].traits |= ColumnProfile::kTime;
+      }
     }
     const bool list = field.shape == ParquetField::Shape::kList;
     if (field.shape == ParquetField::Shape::kValue ||

@@ -115,8 +115,7 @@ absl::Status ReadAndAdopt(const std::string& file, JobFile& job,
 // Another unit of time would change the mean a thousandfold.
 bool HasOnlyTimePassed(const Standardizer& stored,
                        const std::optional<Standardizer>& now) {
-  return now.has_value() && IsTimeColumn(stored) &&
-         std::abs(now->mean - stored.mean) < stored.mean / 2;
+  return now.has_value() && std::abs(now->mean - stored.mean) < stored.mean / 2;
 }
 
 // Returns whether it has warned.
@@ -195,7 +194,9 @@ absl::Status AdoptStatistics(const ModelSchema& trained, const Workload& work) {
                  Quoted(name));
     }
     const std::optional<Standardizer> now = scaler.Observed(found->first);
-    if (format.limits_outliers() && HasOnlyTimePassed(found->second, now)) {
+    if (format.limits_outliers() &&
+        IsTimeColumn(stored.columns, found->first) &&
+        HasOnlyTimePassed(found->second, now)) {
       continue;
     }
     WarnIfMoved(name, found->second, now);

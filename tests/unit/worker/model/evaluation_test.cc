@@ -179,7 +179,7 @@ FeatureScaler FitInTwoParts(const std::vector<float>& values) {
 }
 
 TEST(FeatureScalerTest, LeavesOutSentinelsAndLimitsThem) {
-  for (const float base : {20.0F, 9e8F}) {  // above 1e9, it is a timestamp
+  for (const float base : {20.0F, 1.7e9F}) {
     std::vector<float> values;
     values.reserve(1002);
     for (int i = 0; i < 1000; ++i) {
