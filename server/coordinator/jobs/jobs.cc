@@ -60,6 +60,22 @@ absl::Status CheckMayOpen(const Job& job, const std::string& difference) {
                    difference.size() > room ? kCut : "", remedy));
 }
 
+absl::Status RefuseOtherData(const std::string& name, const Definition& job,
+                             const Definition& worker) {
+  if (job.HasSecondLayout() && !worker.HasSecondLayout()) {
+    return absl::AlreadyExistsError(absl::StrCat(
+        "job ", name,
+        " was started by release 0.11.0 or later, and this worker has an "
+        "earlier release; start all its workers with one release"));
+  }
+  return absl::AlreadyExistsError(absl::StrCat(
+      "this worker's data differ from those of job ", name,
+      job.DescribeFiles(worker),
+      "; give every worker the same complete data, or end the job with "
+      "`paramo job stop ",
+      name, "`"));
+}
+
 // Whether a job with the spec `wanted` can continue the steps of `job`. Data
 // that the coordinator leases is planned for one number of workers.
 bool CanResize(const Job& job, const v1::JobSpec& wanted) {
@@ -162,17 +178,11 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   uint32_t first_job = 0;
   if (there.ok()) {
     Job& job = **there;
-    const bool has_other_data =
-        SplitDefinition(job.spec().definition())
-            .DiffersOnlyInData(SplitDefinition(wanted.definition()));
+    const Definition stored = SplitDefinition(job.spec().definition());
+    const Definition own = SplitDefinition(wanted.definition());
+    const bool has_other_data = stored.DiffersOnlyInData(own);
     if (!job.over() && has_other_data) {
-      return absl::AlreadyExistsError(absl::StrCat(
-          "this worker's data differ from those of job ", wanted.name(),
-          SplitDefinition(job.spec().definition())
-              .DescribeFiles(SplitDefinition(wanted.definition())),
-          "; give every worker the same complete data, or end the job with "
-          "`paramo job stop ",
-          wanted.name(), "`"));
+      return RefuseOtherData(wanted.name(), stored, own);
     }
     if (ReplacesDefaultLease(job, wanted)) job.SetLease(wanted.lease_ms());
     std::string difference = DescribeDifference(job.spec(), wanted);

@@ -489,9 +489,7 @@ def test_a_worker_of_another_release_is_refused(
         )
         (refused,) = start_worker(job, second)
         assert refused.wait(TIMEOUT) != 0
-        # A released worker cannot read the data as a new model does.
-        reason = "with one release" if first == "released" else "data differ"
-        assert reason in job.log(refused)
+        assert "with one release" in job.log(refused)
         check_model(job, workers + start_worker(job, first), first)
 
 
