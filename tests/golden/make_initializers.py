@@ -7,10 +7,12 @@ One line per row, words being the bits of an f32 in hexadecimal:
 
     KIND a fan_in fan_out seed key dim WORD...
 
+where the kinds with bounds have `mean low high` after `fan_out`;
 and the normal quantile by itself, both tails, as bits of f64:
 
     quantile P RESULT
 """
+import itertools
 import math
 import statistics
 import struct
@@ -117,6 +119,26 @@ def fill(kind, a, fan_in, fan_out, seed, key, dim):
     return uniform(math.sqrt(6.0 / (fan_in + fan_out)), bits)
 
 
+def fill_within(kind, a, mean, low, high, seed, key, dim):
+    state = mix64(seed ^ mix64(key))
+
+    def fraction(index):
+        bits = mix64((state + index * 0x9E3779B97F4A7C15) & MASK)
+        return ((bits >> 12) + 0.5) * 2.0 ** -52
+
+    def element(i):
+        if kind == "uniform-range":
+            return fma(fraction(i), high - low, low)
+        tries = (fma(quantile(fraction(j)), a, mean) for j in itertools.count(i, 65536))
+        return next(x for x in tries if low <= x <= high)
+
+    return [np.float32(element(i)) for i in range(dim)]
+
+
+BOUNDED_CASES = [("uniform-range", 0.0, 0.0, 0.0, 1.0), ("uniform-range", 0.0, 0.0, -0.3, 0.1),
+                 ("truncated-normal", 0.02, 0.0, -2.0, 2.0),
+                 ("truncated-normal", 0.02, 0.0, -0.04, 0.04),
+                 ("truncated-normal", 2.0, 1.0, 2.5, 9.0)]
 CASES = [("zeros", 0.0, 0, 0), ("constant", 0.1, 0, 0), ("uniform", 0.05, 0, 0),
          ("uniform", 1.0, 0, 0), ("normal", 0.01, 0, 0), ("normal", 1.0, 0, 0),
          ("xavier", 0.0, 784, 256), ("xavier", 0.0, 128, 10)]
@@ -130,6 +152,11 @@ def main():
             dim = 33 if case[0] == "normal" else 9
             words = ["%08x" % int(x.view(np.uint32)) for x in fill(*case, seed, key, dim)]
             print(*case, seed, key, dim, *words)
+    for kind, a, *bounds in BOUNDED_CASES:
+        for seed, key in ROWS:
+            row = fill_within(kind, a, *bounds, seed, key, 17)
+            print(kind, a, 0, 0, *bounds, seed, key, 17,
+                  *("%08x" % int(x.view(np.uint32)) for x in row))
     points = [i / 32 for i in range(1, 32)]
     for i in range(6, 54):
         points += [2.0 ** -i * 1.37, 1 - 2.0 ** -i]

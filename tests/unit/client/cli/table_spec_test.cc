@@ -71,7 +71,9 @@ TEST(TableSpecFlags, AreRefusedWithTheFlagAndAnExample) {
   flags.tensor = "";
   for (const char* init :
        {"uniform", "uniform:", "uniform:x", "zeros:1", "xavier:1", "xavier:0,1",
-        "unifrom:1", "", "normal:nan", "uniform:1:2"}) {
+        "unifrom:1", "", "normal:nan", "uniform:1:2", "uniform:1,",
+        "uniform:1,2,3", "normal:0,1", "truncated-normal:1",
+        "truncated-normal:0,1,2"}) {
     flags.init = init;
     EXPECT_THAT(Refusal(flags), HasSubstr("uniform:0.01")) << init;
   }

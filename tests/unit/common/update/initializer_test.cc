@@ -1,9 +1,12 @@
+#include <algorithm>
 #include <cmath>
 #include <cstdlib>
 #include <cstring>
 #include <fstream>
+#include <functional>
 #include <limits>
 #include <sstream>
+#include <utility>
 #include <vector>
 
 #include <gtest/gtest.h>
@@ -21,6 +24,8 @@ Kind KindOf(const std::string& name) {
   if (name == "constant") return Kind::kConstant;
   if (name == "uniform") return Kind::kUniform;
   if (name == "normal") return Kind::kNormal;
+  if (name == "uniform-range") return Kind::kUniformRange;
+  if (name == "truncated-normal") return Kind::kTruncatedNormal;
   EXPECT_EQ(name, "xavier");
   return Kind::kXavier;
 }
@@ -51,8 +56,11 @@ TEST(Initializer, MatchesGoldenFileBitForBit) {
     uint64_t seed;
     Key key;
     uint32_t dim;
-    line >> initializer.a >> initializer.fan_in >> initializer.fan_out >>
-        seed >> key >> dim;
+    line >> initializer.a >> initializer.fan_in >> initializer.fan_out;
+    if (initializer.kind >= Kind::kUniformRange) {
+      line >> initializer.mean >> initializer.low >> initializer.high;
+    }
+    line >> seed >> key >> dim;
     ASSERT_TRUE(initializer.Validate().ok()) << text;
     std::vector<uint32_t> words(dim);
     initializer.Fill(seed, key, words.data(), dim);
@@ -64,7 +72,7 @@ TEST(Initializer, MatchesGoldenFileBitForBit) {
     }
     ++rows;
   }
-  EXPECT_EQ(rows, 40);
+  EXPECT_EQ(rows, 65);
   EXPECT_EQ(quantiles, 127);
 }
 
@@ -136,7 +144,83 @@ TEST(Initializer, RefusesWhatWouldNotBeFinite) {
   EXPECT_FALSE((Initializer{.kind = Kind::kXavier}).Validate().ok());
   EXPECT_TRUE(
       (Initializer{.kind = Kind::kXavier, .fan_in = 1}).Validate().ok());
-  EXPECT_FALSE((Initializer{.kind = static_cast<Kind>(5)}).Validate().ok());
+  EXPECT_FALSE((Initializer{.kind = static_cast<Kind>(7)}).Validate().ok());
+}
+
+Initializer TruncatedNormal(double mean, double deviation, double low,
+                            double high) {
+  return {.kind = Kind::kTruncatedNormal,
+          .a = deviation,
+          .mean = mean,
+          .low = low,
+          .high = high};
+}
+
+// The Kolmogorov-Smirnov distance between 1,000 rows of 100 values and the
+// distribution function `cdf`, restricted to the initializer's bounds.
+double DistanceFrom(const Initializer& initializer,
+                    const std::function<double(double)>& cdf) {
+  std::vector<float> values(100000);
+  for (Key key = 0; key < 1000; ++key) {
+    initializer.Fill(/*seed=*/5, key, &values[key * 100], /*dim=*/100);
+  }
+  std::ranges::sort(values);
+  EXPECT_GE(values.front(), static_cast<float>(initializer.low));
+  EXPECT_LE(values.back(), static_cast<float>(initializer.high));
+  const double below = cdf(initializer.low);
+  const double mass = cdf(initializer.high) - below;
+  double distance = 0;
+  for (size_t i = 0; i < values.size(); ++i) {
+    const double rank = (static_cast<double>(i) + 0.5) / 100000;
+    distance =
+        std::max(distance, std::abs((cdf(values[i]) - below) / mass - rank));
+  }
+  return distance;
+}
+
+// A right sample of 10^5 exceeds 1.95 / sqrt(10^5) once in 1,000 seeds.
+constexpr double kDistanceMax = 0.0062;
+
+TEST(Initializer, UniformRangeHasItsDistribution) {
+  const Initializer range{.kind = Kind::kUniformRange, .low = -0.1, .high = 3};
+  EXPECT_LT(DistanceFrom(range, [](double x) { return x; }), kDistanceMax);
+}
+
+TEST(Initializer, TruncatedNormalHasItsDistribution) {
+  // The last one accepts the fewest draws that Validate allows.
+  for (const Initializer& normal :
+       {TruncatedNormal(0, 0.02, -2, 2), TruncatedNormal(0, 0.02, -0.04, 0.04),
+        TruncatedNormal(1, 2, 0.5, 9), TruncatedNormal(0, 1, 0.94, 1)}) {
+    ASSERT_TRUE(normal.Validate().ok());
+    const auto cdf = [&](double x) {
+      return std::erfc((normal.mean - x) / normal.a / std::sqrt(2.0)) / 2;
+    };
+    EXPECT_LT(DistanceFrom(normal, cdf), kDistanceMax) << normal.low;
+  }
+}
+
+TEST(Initializer, RefusesBadBounds) {
+  const double nan = std::numeric_limits<double>::quiet_NaN();
+  for (const Kind kind : {Kind::kUniformRange, Kind::kTruncatedNormal}) {
+    Initializer initializer{.kind = kind, .a = 1, .low = -1e30, .high = 1e30};
+    EXPECT_TRUE(initializer.Validate().ok());
+    for (const auto& [low, high] : std::vector<std::pair<double, double>>{
+             {0, 0}, {1, -1}, {nan, 1}, {0, nan}, {-1e31, 1}, {0, 1e31}}) {
+      initializer.low = low;
+      initializer.high = high;
+      EXPECT_FALSE(initializer.Validate().ok()) << low << " " << high;
+    }
+  }
+}
+
+TEST(Initializer, RefusesATruncatedNormalThatWouldDrawForTooLong) {
+  const double nan = std::numeric_limits<double>::quiet_NaN();
+  for (const Initializer& normal :
+       {TruncatedNormal(0, 1, 3, 4), TruncatedNormal(0, 1, 0, 0.01),
+        TruncatedNormal(0, 0, -1, 1), TruncatedNormal(0, -1, -1, 1),
+        TruncatedNormal(nan, 1, -1, 1), TruncatedNormal(0, nan, -1, 1)}) {
+    EXPECT_EQ(normal.Validate().code(), absl::StatusCode::kInvalidArgument);
+  }
 }
 
 }  // namespace

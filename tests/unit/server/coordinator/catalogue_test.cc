@@ -162,6 +162,21 @@ TEST_F(CatalogueTest, RefusesBadInitializers) {
   ExpectRefused(spec, "fan_in");
 }
 
+TEST_F(CatalogueTest, RefusesBadBoundsOfInitializers) {
+  v1::TableSpec spec = Spec();
+  v1::Initializer* init = spec.mutable_initializer();
+  init->set_kind(v1::Initializer::UNIFORM_RANGE);
+  ExpectRefused(spec, "must be below high");
+  init->set_kind(v1::Initializer::TRUNCATED_NORMAL);
+  init->set_a(1);
+  init->set_low(5);
+  init->set_high(1e5);
+  ExpectRefused(spec, "almost none of the normal distribution");
+  init->set_low(0);
+  spec.set_storage(v1::STORAGE_F16);
+  ExpectRefused(spec, "exceed the range of storage f16");
+}
+
 TEST_F(CatalogueTest, RefusesBadNonFinitePolicies) {
   v1::TableSpec spec = Spec();
   v1::NonFinite* policy = spec.mutable_non_finite();

@@ -72,6 +72,27 @@ TEST_F(ServerReleaseTest, AStoredServerOfTheLastReleaseStaysUp) {
   EXPECT_TRUE(liveness_->Hear(1, incarnation_, 0, now_).ok());
 }
 
+TEST_F(ServerReleaseTest, InitializersWithBoundsWaitForTheLastOldServer) {
+  ASSERT_TRUE(Register(kBuild).ok());
+  RestartWithStoredBuild("paramo 0.10.0");
+  v1::CreateTableReply reply;
+  EXPECT_TRUE(Do(&Core::CreateTable, Table("plain"), &reply).ok());
+  v1::CreateTableRequest alone = Table("bounded");
+  v1::Initializer& range = *alone.mutable_spec()->mutable_initializer();
+  range.set_kind(v1::Initializer::UNIFORM_RANGE);
+  range.set_high(1);
+  v1::CreateTableRequest among_others = Table("other");
+  *among_others.add_further_specs() = alone.spec();
+  for (const v1::CreateTableRequest& request : {alone, among_others}) {
+    const absl::Status status = Do(&Core::CreateTable, request, &reply);
+    EXPECT_CODE(kFailedPrecondition, status);
+    EXPECT_THAT(std::string(status.message()),
+                HasSubstr("server 1 has release 0.10.0"));
+  }
+  ASSERT_TRUE(Register(kBuild, /*id=*/1).ok());
+  EXPECT_TRUE(Do(&Core::CreateTable, alone, &reply).ok());
+}
+
 TEST(CheckServerReleases, NamesAnotherOldServerThatIsUp) {
   v1::ClusterState state;
   v1::Server& server = *state.add_servers();
