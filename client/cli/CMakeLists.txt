@@ -8,7 +8,7 @@ paramo_library(client/cli COLD
     commands/shard_promote.cc commands/status.cc commands/table.cc
     commands/table_export.cc commands/table_neighbours.cc commands/table_rows.cc
     commands/table_spec.cc commands/import_source.cc commands/table_import.cc
-    commands/model.cc commands/import_origin.cc commands/import_ids.cc
+    commands/model.cc commands/import_origin.cc commands/import_ids.cc commands/import_order.cc
     commands/certs.cc commands/cluster_recover.cc commands/recovery_plan.cc
     demo/demo.cc demo/demo_graph.cc demo/demo_job.cc demo/demo_run.cc
     demo/json_lines.cc demo/progress.cc demo/staleness.cc demo/witness.cc
@@ -25,7 +25,7 @@ paramo_library(client/cli COLD
     commands/history.cc limits/quota.cc limits/rebuild_limit.cc snapshot/progress.cc snapshot/stages.cc
   DEPS paramo::common_base paramo::common_codec paramo::common_config paramo::common_etcd paramo::common_hash
        paramo::client_core paramo::client_federated paramo::client_model paramo::client_snapshot paramo::common_tls
-       paramo::client_include paramo::client_serving paramo::common_health
+       paramo::client_import paramo::client_include paramo::client_serving paramo::common_health
   PRIVATE_DEPS paramo::proto paramo::proto_etcd nlohmann_json::nlohmann_json absl::cleanup
                paramo::common_model paramo::common_tensor_file paramo::common_text ZLIB::ZLIB)
 paramo_binary(paramo SOURCES paramo_main.cc DEPS paramo::client_cli)

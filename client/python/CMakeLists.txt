@@ -18,14 +18,14 @@ add_library(paramo_python_cold STATIC
 target_compile_options(paramo_python_cold PRIVATE ${PARAMO_QUICK_OPTIONS})
 set_target_properties(paramo_python_cold PROPERTIES CXX_VISIBILITY_PRESET hidden)
 target_link_libraries(paramo_python_cold PRIVATE pybind11::module paramo::client_federated
-  paramo::client_model paramo::client_records paramo::client_snapshot)
+  paramo::client_import paramo::client_model paramo::client_records paramo::client_snapshot)
 target_link_libraries(paramo_python PRIVATE paramo_python_cold)
 _paramo_unity(paramo_python)
 _paramo_unity(paramo_python_cold)
 target_include_directories(paramo_python PRIVATE ${PROJECT_SOURCE_DIR})
 target_link_libraries(paramo_python PRIVATE paramo::client_collective paramo::client_nccl
   paramo::client_federated paramo::client_gossip paramo::client_model paramo::client_records
-  paramo::client_serving paramo::client_snapshot ${CMAKE_DL_LIBS})
+  paramo::client_import paramo::client_serving paramo::client_snapshot ${CMAKE_DL_LIBS})
 find_package(CUDAToolkit QUIET)  # its headers, against which gpu.cc is compared
 if(CUDAToolkit_FOUND)
   target_include_directories(paramo_python SYSTEM PRIVATE ${CUDAToolkit_INCLUDE_DIRS})

@@ -1,4 +1,5 @@
-// Snapshots. The dictionaries hold the fields of paramo/snapshot.py's classes.
+// Snapshots and imports. The dictionaries hold the fields of the classes in
+// paramo/snapshot.py.
 #include "paramo/snapshot.h"
 
 #include <pybind11/pybind11.h>
@@ -6,7 +7,9 @@
 
 #include <exception>
 
+#include "client/import/importer.h"
 #include "client/python/bind.h"
+#include "client/python/blocking.h"
 #include "client/python/errors.h"
 #include "client/python/handle.h"
 #include "client/python/wait.h"
@@ -265,6 +268,24 @@ void DeleteSchedule(ClusterHandle& handle, Text name) {
   }));
 }
 
+// Each part is a file's path and an array's name. Returns the number of rows.
+uint64_t ImportParts(
+    ClusterHandle& cluster, const Table& table,
+    const std::vector<std::pair<std::string, std::string>>& parts) {
+  std::vector<client::PartName> names;
+  names.reserve(parts.size());
+  for (const auto& [path, array] : parts) names.push_back({path, array});
+  const auto use = cluster.Open();
+  uint64_t rows = 0;
+  Block([&] {
+    const Result<uint64_t> imported =
+        client::ImportNamedParts(**use, table, names, SignalRaised);
+    if (imported.ok()) rows = *imported;
+    return imported.status();
+  });
+  return rows;
+}
+
 }  // namespace
 
 void BindSnapshot(py::module_& module) {
@@ -284,6 +305,7 @@ void BindSnapshot(py::module_& module) {
   module.def("verify_snapshot", &VerifyStored);
   module.def("delete_snapshot", &DeleteStored);
   module.def("export_snapshot", &ExportStored);
+  module.def("import_parts", &ImportParts);
   module.def("set_schedule", &SetSchedule);
   module.def("list_schedules", &ListSchedules);
   module.def("delete_schedule", &DeleteSchedule);

@@ -52,7 +52,7 @@ absl::Status RefuseFlag(const std::string& flag,
 }
 
 // Hands what is no known flag to the positionals, in order. After a lone "--"
-// everything is one.
+// everything is one. A repeatable positional takes all that remain.
 absl::Status TakePositionals(const std::vector<std::string>& extras,
                              const std::vector<ArgumentSpec>& specs,
                              Arguments& given) {
@@ -73,7 +73,7 @@ absl::Status TakePositionals(const std::vector<std::string>& extras,
                        "`; --help shows what is taken"));
     }
     given[next->name].push_back(extra);
-    ++next;
+    if (!next->repeatable) ++next;
   }
   return absl::OkStatus();
 }

@@ -72,7 +72,8 @@ std::string Config::Help(bool rare_too) const {
     if (setting.positional) {
       const std::string name = absl::AsciiStrToUpper(setting.name);
       absl::StrAppend(&out, " ",
-                      setting.optional ? absl::StrCat("[", name, "]") : name);
+                      setting.optional ? absl::StrCat("[", name, "]") : name,
+                      setting.is_list ? "..." : "");
     }
     flags |= !setting.positional && !setting.hidden;
     variables |= !setting.flag_only && !setting.hidden;

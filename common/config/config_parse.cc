@@ -170,8 +170,13 @@ absl::Status Config::Parse(const std::vector<std::string>& args,
     const std::string context = setting.positional
                                     ? absl::AsciiStrToUpper(setting.name)
                                     : absl::StrCat("--", setting.name);
-    PARAMO_RETURN_IF_ERROR(
-        Apply(setting, absl::StrJoin(values->second, ","), "flag", context));
+    // Repeated positionals are applied one by one, since paths may have commas.
+    const std::vector<std::string> texts =
+        setting.positional ? values->second
+                           : std::vector{absl::StrJoin(values->second, ",")};
+    for (const std::string& text : texts) {
+      PARAMO_RETURN_IF_ERROR(Apply(setting, text, "flag", context));
+    }
   }
   if (help_ || help_all_ || version_) return absl::OkStatus();
   for (const Setting& setting : settings_) {

@@ -2,12 +2,13 @@
 
 #include <algorithm>
 #include <bit>
-#include <cmath>
 #include <cstring>
 
 #include "common/base/check.h"
+#include "common/base/limits.h"
 #include "common/base/resources.h"
 #include "common/base/status.h"
+#include "common/codec/codec.h"
 
 namespace paramo {
 namespace {
@@ -16,43 +17,48 @@ using Kind = ArrayHeader::Kind;
 
 constexpr uint64_t kLoadStepBytes = 4 << 20;
 
-// IEEE 754 binary16: 1 sign bit, 5 exponent bits and 10 fraction bits.
-float HalfToFloat(uint32_t bits) {
-  const uint32_t exponent = (bits >> 10) & 31;
-  const uint32_t fraction = bits & 1023;
-  const uint32_t rebiased = exponent == 31 ? 255 : exponent - 15 + 127;
-  const float magnitude =
-      exponent == 0 ? static_cast<float>(fraction) * 0x1p-24f
-                    : std::bit_cast<float>(rebiased << 23 | fraction << 13);
-  return (bits & 0x8000) != 0 ? -magnitude : magnitude;
-}
-
-float ToFloat(const ArrayHeader& header, uint64_t bits) {
-  const auto low = static_cast<uint32_t>(bits);
-  switch (header.kind) {
+// For integers and float64.
+float ToFloat(Kind kind, uint64_t bits) {
+  switch (kind) {
     case Kind::kSigned:
       return static_cast<float>(static_cast<int64_t>(bits));
     case Kind::kUnsigned:
       return static_cast<float>(bits);
-    case Kind::kBfloat:
-      return std::bit_cast<float>(low << 16);
     default:
-      return header.element_bytes == 2
-                 ? HalfToFloat(low)
-                 : static_cast<float>(std::bit_cast<double>(bits));
+      return static_cast<float>(std::bit_cast<double>(bits));
   }
+}
+
+// For floats of 2 or 4 bytes, whose codecs convert them with SIMD.
+absl::Status DecodeFloats(const ArrayHeader& header, const std::string& bytes,
+                          absl::Span<float> values) {
+  const char* half = header.kind == Kind::kBfloat ? "bf16" : "f16";
+  PARAMO_ASSIGN_OR_RETURN(const Codec* codec,
+                          FindCodec(header.element_bytes == 2 ? half : "f32"));
+  const auto* data = reinterpret_cast<const uint8_t*>(bytes.data());
+  for (size_t at = 0; at < values.size(); at += kDimMax) {
+    const size_t count = std::min<size_t>(kDimMax, values.size() - at);
+    codec->decode(data + at * header.element_bytes, count, &values[at]);
+  }
+  return absl::OkStatus();
 }
 
 }  // namespace
 
 absl::Status ArrayReader::Read(absl::Span<float> values) {
+  if (header_.is_float() && header_.element_bytes == sizeof(float) &&
+      !header_.big_endian && !header_.column_major) {
+    PARAMO_CHECK(values.size() <= header_.elements - position_);
+    position_ += values.size();
+    return source_({reinterpret_cast<char*>(values.data()),
+                    values.size() * sizeof(float)});
+  }
   PARAMO_RETURN_IF_ERROR(Fill(values.size()));
-  if (header_.kind == Kind::kFloat && header_.element_bytes == sizeof(float)) {
-    buffer_.copy(reinterpret_cast<char*>(values.data()), buffer_.size());
-    return absl::OkStatus();
+  if (header_.is_float() && header_.element_bytes <= sizeof(float)) {
+    return DecodeFloats(header_, buffer_, values);
   }
   for (size_t i = 0; i < values.size(); ++i) {
-    values[i] = ToFloat(header_, BitsAt(i));
+    values[i] = ToFloat(header_.kind, BitsAt(i));
   }
   return absl::OkStatus();
 }

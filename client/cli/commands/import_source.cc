@@ -1,15 +1,22 @@
 #include "client/cli/commands/import_source.h"
 
-#include <algorithm>
-#include <cmath>
+#include <fnmatch.h>
 
+#include <algorithm>
+#include <utility>
+
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "client/cli/commands/import_ids.h"
+#include "client/cli/commands/import_order.h"
 #include "common/base/status.h"
 #include "common/config/value.h"
+#include "common/tensor_file/tensor_file.h"
 
 namespace paramo::cli {
 namespace {
+
+using client::ImportPart;
 
 constexpr uint64_t kElementsPerRead = 1 << 18;
 constexpr size_t kArraysListedMax = 20;
@@ -156,38 +163,16 @@ absl::StatusOr<std::vector<uint64_t>> ReadDeleted(const TensorFile& file,
   return deleted;
 }
 
-// Fails for a value that is not finite.
-absl::StatusOr<float> FindLargestMagnitude(const TensorFile& file,
-                                           const ArrayHeader& array) {
-  float largest = 0;
-  PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file.Read(array));
-  std::vector<float> values;
-  for (uint64_t done = 0; done < array.elements; done += values.size()) {
-    values.resize(std::min(array.elements - done, kElementsPerRead));
-    PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(values)));
-    for (size_t i = 0; i < values.size(); ++i) {
-      largest = std::max(largest, std::abs(values[i]));
-      if (std::isfinite(values[i])) continue;
-      const uint64_t rows = array.shape.empty() ? 1 : array.shape[0];
-      return absl::InvalidArgumentError(
-          absl::StrCat(array.ToString(), " has a value in row ",
-                       (done + i) / (array.elements / rows), " that is ",
-                       values[i], " as float32"));
-    }
-  }
-  return largest;
-}
-
-}  // namespace
-
-absl::StatusOr<ImportSource> ReadImportSource(
-    const TensorFile& file, const ImportSelection& selection) {
+absl::StatusOr<ImportSource> ReadOneArray(const std::string& path,
+                                          const ImportSelection& selection) {
+  PARAMO_ASSIGN_OR_RETURN(const TensorFile file, TensorFile::Open(path));
   PARAMO_ASSIGN_OR_RETURN(const ArrayHeader* values,
                           ChooseValues(file, selection.array));
   PARAMO_ASSIGN_OR_RETURN(const ArrayHeader* keys,
                           ChooseKeys(file, *values, selection));
   ImportSource source;
-  source.values = *values;
+  source.parts = {{path, *values}};
+  source.storage = file.storage();
   if (keys != nullptr) {
     if (values->shape.empty() || keys->elements != values->shape[0]) {
       return absl::InvalidArgumentError(
@@ -202,8 +187,93 @@ absl::StatusOr<ImportSource> ReadImportSource(
       PARAMO_ASSIGN_OR_RETURN(source.deleted, ReadDeleted(file, *keys, source));
     }
   }
+  return source;
+}
+
+bool HasPattern(const ImportSelection& selection) {
+  return absl::StrContains(selection.array, '*');
+}
+
+// Appends the arrays of one file that match the pattern, or else its values.
+absl::Status AppendParts(const std::string& path,
+                         const ImportSelection& selection,
+                         std::vector<ImportPart>& parts) {
+  PARAMO_ASSIGN_OR_RETURN(const TensorFile file, TensorFile::Open(path));
+  std::vector<const ArrayHeader*> chosen;
+  if (HasPattern(selection)) {
+    for (const ArrayHeader& array : file.arrays()) {
+      if (::fnmatch(selection.array.c_str(), array.name.c_str(), 0) == 0) {
+        chosen.push_back(&array);
+      }
+    }
+  } else {
+    PARAMO_ASSIGN_OR_RETURN(chosen.emplace_back(),
+                            ChooseValues(file, selection.array));
+  }
+  for (const ArrayHeader* values : chosen) {
+    PARAMO_ASSIGN_OR_RETURN(const ArrayHeader* keys,
+                            ChooseKeys(file, *values, selection));
+    if (keys != nullptr) {
+      return absl::InvalidArgumentError(
+          absl::StrCat(values->ToString(), " has the keys ", keys->ToString(),
+                       "; import arrays with keys one at a time"));
+    }
+    parts.push_back({path, *values});
+  }
+  return absl::OkStatus();
+}
+
+// Returns the names that number the parts: of the arrays for a pattern, and
+// otherwise of the files.
+absl::StatusOr<std::vector<std::string>> NumberedNames(
+    const std::vector<ImportPart>& parts, const ImportSelection& selection) {
+  if (parts.size() < 2) {
+    const std::string found =
+        parts.empty() ? "no array"
+                      : "only " + parts.front().ToString() +
+                            "; give the files of all parts, or its full name";
+    return absl::InvalidArgumentError(
+        absl::StrCat("--array '", selection.array, "' matches ", found));
+  }
+  std::vector<std::string> names;
+  for (const ImportPart& part : parts) {
+    if (!HasPattern(selection) && part.values.name != parts[0].values.name) {
+      return absl::InvalidArgumentError(absl::StrCat(
+          parts[0].ToString(), " and ", part.ToString(),
+          " have different names; select the parts with a pattern, such as "
+          "--array 'shard_*.weight'"));
+    }
+    names.push_back(HasPattern(selection) ? part.values.name : part.path);
+  }
+  return names;
+}
+
+absl::StatusOr<ImportSource> ReadParts(std::span<const std::string> paths,
+                                       const ImportSelection& selection) {
+  PARAMO_RETURN_IF_ERROR(CheckSeriesAreComplete(paths));
+  std::vector<ImportPart> parts;
+  for (const std::string& path : paths) {
+    const absl::Status status = AppendParts(path, selection, parts);
+    if (!status.ok()) return paths.size() > 1 ? Annotate(status, path) : status;
+  }
+  PARAMO_ASSIGN_OR_RETURN(const auto names, NumberedNames(parts, selection));
+  PARAMO_ASSIGN_OR_RETURN(const auto order, OrderByNumber(names));
+  ImportSource source;
+  for (const size_t i : order) source.parts.push_back(std::move(parts[i]));
+  PARAMO_RETURN_IF_ERROR(client::CheckParts(source.parts));
+  return source;
+}
+
+}  // namespace
+
+absl::StatusOr<ImportSource> ReadImportSource(
+    std::span<const std::string> paths, const ImportSelection& selection) {
+  PARAMO_ASSIGN_OR_RETURN(ImportSource source,
+                          paths.size() > 1 || HasPattern(selection)
+                              ? ReadParts(paths, selection)
+                              : ReadOneArray(paths.front(), selection));
   PARAMO_ASSIGN_OR_RETURN(source.magnitude_max,
-                          FindLargestMagnitude(file, *values));
+                          client::FindLargestMagnitude(source.parts));
   return source;
 }
 

@@ -1,5 +1,6 @@
-// `paramo table import TABLE FILE`: assigns the rows of a tensor file.
-#include <algorithm>
+// `paramo table import TABLE FILE...`: assigns the rows of tensor files.
+#include <string>
+#include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
@@ -8,27 +9,27 @@
 #include "client/cli/commands/import_source.h"
 #include "client/cli/commands/table_rows.h"
 #include "client/cli/commands/table_spec.h"
+#include "client/import/importer.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/config/paths.h"
 #include "common/routing/storage_formats.h"
-#include "common/routing/write_mark.h"
 
 namespace paramo::cli {
 namespace {
 
+using client::SparseDim;
+
 struct Imported {
+  size_t parts = 0;
   uint64_t rows = 0;
   uint64_t deleted = 0;
   bool created = false;
 };
 
-// The dim of a sparse table that can hold `values`, or 0 if there is none.
-uint32_t SparseDim(const ArrayHeader& values) {
-  if (values.shape.size() == 1) return 1;
-  return values.shape.size() == 2 && values.shape[1] <= kDimMax
-             ? values.shape[1]
-             : 0;
+// Rows with keys, and the rows of several parts, need a sparse table.
+bool MayBeDense(const ImportSource& source) {
+  return !source.keys && source.parts.size() == 1;
 }
 
 std::vector<uint64_t> DenseShape(const ArrayHeader& values) {
@@ -40,20 +41,22 @@ absl::Status CheckRange(const std::string& storage,
   PARAMO_ASSIGN_OR_RETURN(const StorageFormat format,
                           FindStorageFormat(storage));
   if (source.magnitude_max <= format.value_max) return absl::OkStatus();
-  return absl::InvalidArgumentError(
-      absl::StrCat(source.values.ToString(), " has a value of magnitude ",
-                   source.magnitude_max, ", but the range of storage ", storage,
-                   " ends at ", format.value_max));
+  const std::string array =
+      source.parts.size() == 1 ? source.parts[0].values.ToString() : "a part";
+  return absl::InvalidArgumentError(absl::StrCat(
+      array, " has a value of magnitude ", source.magnitude_max,
+      ", but the range of storage ", storage, " ends at ", format.value_max));
 }
 
 absl::Status CreateFor(Cluster& cluster, const std::string& name,
                        const std::string& storage, const ImportSource& source) {
   PARAMO_RETURN_IF_ERROR(CheckRange(storage, source));
-  const ArrayHeader& values = source.values;
+  const ArrayHeader& values = source.parts.front().values;
   TableSpec spec;
   spec.name = name;
   spec.storage = storage;
-  if (!source.keys && (values.shape.size() != 2 || values.name == "value")) {
+  if (MayBeDense(source) &&
+      (values.shape.size() != 2 || values.name == "value")) {
     spec.shape = DenseShape(values);
     return FromClient(cluster.CreateTensor(spec).status());
   }
@@ -68,74 +71,31 @@ absl::Status CreateFor(Cluster& cluster, const std::string& name,
 
 absl::Status CheckFits(const TableSpec& spec, const ImportSource& source) {
   const bool sparse = spec.shape.empty();
-  if (sparse ? SparseDim(source.values) == spec.dim
-             : DenseShape(source.values) == spec.shape && !source.keys) {
+  const ArrayHeader& values = source.parts.front().values;
+  if (sparse ? SparseDim(values) == spec.dim
+             : DenseShape(values) == spec.shape && MayBeDense(source)) {
     return CheckRange(spec.storage, source);
   }
-  return absl::InvalidArgumentError(
-      absl::StrCat("table ", spec.name, " needs an array of shape [",
-                   sparse ? absl::StrCat("rows, ", spec.dim, "]")
-                          : absl::StrJoin(spec.shape, ", ") + "] without keys",
-                   ", but the file has ", source.values.ToString()));
-}
-
-// The rows of a dense tensor are its blocks; the last one is padded with zeros.
-absl::Status AssignRows(const Table& table, const TensorFile& file,
-                        const ImportSource& source, Imported& imported) {
-  if (!source.deleted.empty()) {
-    PARAMO_RETURN_IF_ERROR(FromClient(table.Delete(source.deleted).status()));
-    imported.deleted = source.deleted.size();
-  }
-  PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file.Read(source.values));
-  const size_t dim = table.dim();
-  std::vector<uint64_t> keys;
-  std::vector<float> values;
-  for (uint64_t left = source.values.elements; left > 0;) {
-    values.resize(std::min(left, kPullFloats / dim * dim));
-    PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(values)));
-    left -= values.size();
-    keys.resize((values.size() + dim - 1) / dim);
-    values.resize(keys.size() * dim);
-    for (size_t i = 0; i < keys.size(); ++i) {
-      const uint64_t row = imported.rows + i;
-      keys[i] = source.keys ? (*source.keys)[row] : row;
-    }
-    PARAMO_RETURN_IF_ERROR(FromClient(table.Assign(keys, values).status()));
-    imported.rows += keys.size();
-  }
-  return absl::OkStatus();
-}
-
-// The mark stays if the import is interrupted.
-absl::Status AssignRowsUnderMark(Cluster& cluster, const Table& table,
-                                 const TensorFile& file,
-                                 const ImportSource& source,
-                                 Imported& imported) {
-  TableSpec mark;
-  mark.name = WriteMarkName(table.name());
-  mark.dim = 1;
-  mark.seed = kLoadMarkSeed;
-  const Status marked = cluster.CreateTable(mark).status();
-  // If the cluster has no room for another table, the import has no mark.
-  if (marked.code() != Code::kAlreadyExists &&
-      marked.code() != Code::kResourceExhausted) {
-    PARAMO_RETURN_IF_ERROR(FromClient(marked));
-  }
-  PARAMO_RETURN_IF_ERROR(AssignRows(table, file, source, imported));
-  return FromClient(cluster.DropTables({mark.name}));
+  return absl::InvalidArgumentError(absl::StrCat(
+      "table ", spec.name, " needs an array of shape [",
+      sparse ? absl::StrCat("rows, ", spec.dim, "]")
+             : absl::StrJoin(spec.shape, ", ") + "] without keys",
+      source.parts.size() == 1 ? ", but the file has "
+                               : ", but the first of several parts is ",
+      values.ToString()));
 }
 
 // `storage` is empty unless the command line names one.
 absl::StatusOr<Imported> Import(const ClusterFlags& flags,
                                 const std::string& name,
-                                const std::string& path,
+                                const std::vector<std::string>& paths,
                                 const ImportSelection& selection,
                                 const std::string& storage, bool any_base) {
-  PARAMO_ASSIGN_OR_RETURN(const TensorFile file, TensorFile::Open(path));
   PARAMO_ASSIGN_OR_RETURN(const ImportSource source,
-                          ReadImportSource(file, selection));
+                          ReadImportSource(paths, selection));
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTo(flags));
-  Imported imported;
+  Imported imported = {.parts = source.parts.size(),
+                       .deleted = source.deleted.size()};
   Result<Table> table = cluster->OpenTable(name);
   const bool missing = table.status().code() == Code::kNotFound;
   ImportOrigin origin(flags, name, source.origin);
@@ -143,7 +103,7 @@ absl::StatusOr<Imported> Import(const ClusterFlags& flags,
     PARAMO_RETURN_IF_ERROR(origin.CheckBase(missing ? nullptr : &*table));
   }
   if (missing) {
-    const std::string of_file = file.storage().empty() ? "f32" : file.storage();
+    const std::string of_file = source.storage.empty() ? "f32" : source.storage;
     PARAMO_RETURN_IF_ERROR(
         CreateFor(*cluster, name, storage.empty() ? of_file : storage, source));
     imported.created = true;
@@ -162,12 +122,25 @@ absl::StatusOr<Imported> Import(const ClusterFlags& flags,
         origin.NoteOtherRows(*cluster, *table, *source.keys));
   }
   PARAMO_RETURN_IF_ERROR(origin.RecordStart());
+  client::RowImport import = {.parts = source.parts, .deleted = source.deleted};
+  if (source.keys) import.keys = *source.keys;
   absl::Status status =
-      AssignRowsUnderMark(*cluster, *table, file, source, imported);
+      FromClient(client::ImportRows(*cluster, *table, import, imported.rows));
   if (status.ok()) status = origin.RecordEnd();
   if (status.ok()) return imported;
   return Annotate(status, absl::StrCat("stopped after ", imported.rows,
                                        " rows; it is safe to repeat"));
+}
+
+// Declares FILE..., which takes all remaining arguments.
+void AddFiles(Config& config, std::vector<std::string>& paths) {
+  Setting& files = config.Texts(
+      "file", paths, "a safetensors, .npz or .npy file, or numbered parts");
+  files.FlagOnly().positional = true;
+  files.apply = [&paths](absl::string_view path) {
+    paths.emplace_back(path);
+    return absl::OkStatus();
+  };
 }
 
 }  // namespace
@@ -175,15 +148,18 @@ absl::StatusOr<Imported> Import(const ClusterFlags& flags,
 int RunTableImport(const Args& args) {
   ClusterFlags flags;
   std::string name;
-  std::string path;
+  std::vector<std::string> paths;
   std::string storage;
   ImportSelection selection;
   bool any_base = false;
   Config config("paramo table import", "overwrites rows with those of a file");
   config.Positional("table", name,
                     "the table; a missing one is created with rule sgd");
-  config.Positional("file", path, "a safetensors, .npz or .npy file");
-  config.Text("array", selection.array, "the array that holds the values")
+  AddFiles(config, paths);
+  config
+      .Text("array", selection.array,
+            "the array that holds the values; a pattern with * selects "
+            "numbered parts")
       .Unit("NAME")
       .FlagOnly();
   config.Text("keys", selection.keys, "the array that holds the keys")
@@ -210,17 +186,31 @@ int RunTableImport(const Args& args) {
   config.Example("paramo table import ads ads.npz");
   config.Example(
       "paramo table import words model.safetensors --array wte.weight");
-  config.Preflight([&path] { return CheckCanReadFile("FILE", path); });
+  config.Example(
+      "paramo table import ngrams model-*.safetensors --array "
+      "'*.shard_*.weight'");
+  config.Preflight([&paths] {
+    for (const std::string& path : paths) {
+      PARAMO_RETURN_IF_ERROR(CheckCanReadFile("FILE", path));
+    }
+    return absl::OkStatus();
+  });
   if (auto status = config.ParseMain(args)) return *status;
-  const auto done = Import(flags, name, path, selection, storage, any_base);
-  if (!done.ok()) return Fail(Annotate(done.status(), "importing " + path));
-  std::string text =
-      absl::StrCat("imported ", Thousands(done->rows), " rows into ", name);
+  const auto done = Import(flags, name, paths, selection, storage, any_base);
+  if (!done.ok()) {
+    const std::string files =
+        paths.size() == 1 ? paths[0] : absl::StrCat(paths.size(), " files");
+    return Fail(Annotate(done.status(), "importing " + files));
+  }
+  std::string text = absl::StrCat("imported ", Thousands(done->rows), " rows");
+  if (done->parts > 1) absl::StrAppend(&text, " from ", done->parts, " parts");
+  absl::StrAppend(&text, " into ", name);
   if (done->created) text += ", a new table with the rule sgd";
   if (done->deleted > 0) text += "; deleted keys: " + Thousands(done->deleted);
   return ShowDone(flags, text,
                   {{"table", name},
-                   {"file", path},
+                   {"file", paths[0]},
+                   {"parts", done->parts},
                    {"rows", done->rows},
                    {"deleted", done->deleted},
                    {"created", done->created}});

@@ -24,6 +24,18 @@ std::string Refusal(const std::vector<std::string>& args) {
   return given.ok() ? "" : std::string(given.status().message());
 }
 
+TEST(Arguments, ARepeatablePositionalTakesTheRest) {
+  const auto given =
+      ParseArguments({"t", "a,b", "--array", "w", "c"},
+                     {{.name = "table", .positional = true},
+                      {.name = "file", .repeatable = true, .positional = true},
+                      {.name = "array"}});
+  ASSERT_TRUE(given.ok()) << given.status();
+  EXPECT_EQ(
+      *given,
+      (Arguments{{"table", {"t"}}, {"file", {"a,b", "c"}}, {"array", {"w"}}}));
+}
+
 TEST(Arguments, CutsFlagsSwitchesAndPositionals) {
   auto given = Parse({"--listen", "a:1", "fashion", "--verbose", "--param",
                       "lr=0.1", "--param=eps=-1"});
