@@ -7,8 +7,11 @@
 #include "client/model/catalog.h"
 #include "client/model/names.h"
 #include "client/model/operations.h"
+#include "client/model/publication.h"
 #include "client/model/sharing.h"
 #include "common/base/status.h"
+#include "common/snapshot/manifest.h"
+#include "paramo/staging.h"
 
 namespace paramo {
 namespace {
@@ -69,6 +72,17 @@ Status CopyModel(Cluster& cluster, const std::string& source,
 Status RenameModel(Cluster& cluster, const std::string& source,
                    const std::string& target) {
   return ModelStatus("rename", model::Rename(cluster, source, target));
+}
+
+std::string MakeStagingName(const std::string& prefix,
+                            const std::string& model) {
+  return StagingTableName(prefix, model::MakeStagingId(model), 0);
+}
+
+Status GiveTableName(Cluster& cluster, uint32_t id, const std::string& name) {
+  const model::Publication publication = {
+      .tables = {{name, id}}, .jobs = {}, .overwrite = true};
+  return ModelStatus("reset", model::Publish(cluster, publication));
 }
 
 Status DeleteModel(Cluster& cluster, const std::string& name) {

@@ -10,6 +10,7 @@
 #include "client/python/handle.h"
 #include "client/python/wait.h"
 #include "paramo/model_step.h"
+#include "paramo/staging.h"
 #include "paramo/versions.h"
 
 namespace paramo::python {
@@ -51,6 +52,13 @@ void RenameNamedModel(ClusterHandle& handle, const std::string& source,
                       const std::string& target) {
   RaiseUnlessOk(AwaitModelCall(handle, [=](Cluster& cluster) {
     return RenameModel(cluster, source, target);
+  }));
+}
+
+void GiveNameToTable(ClusterHandle& handle, uint32_t id,
+                     const std::string& name) {
+  RaiseUnlessOk(AwaitModelCall(handle, [=](Cluster& cluster) {
+    return GiveTableName(cluster, id, name);
   }));
 }
 
@@ -196,6 +204,8 @@ void BindModel(pybind11::module_& module) {
   module.def("show_model", ShowModelAsJson);
   module.def("copy_model", CopyNamedModel);
   module.def("rename_model", RenameNamedModel);
+  module.def("make_staging_name", MakeStagingName);
+  module.def("give_table_name", GiveNameToTable);
   module.def("delete_model", DeleteNamedModel);
   module.def("find_other_models_tables", FindTablesOfOthers);
   module.def("resumed_step",
