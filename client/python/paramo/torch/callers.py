@@ -92,6 +92,11 @@ def framework_trains() -> bool:
     return any(_arguments_of(*call) for call in _TRAINING_CALLS)
 
 
+def trainer_saves_checkpoint() -> bool:
+    """Whether Transformers' `Trainer` saves a state that it may resume from."""
+    return bool(_arguments_of("transformers.trainer", "_save_checkpoint"))
+
+
 def scaler_in_step() -> tuple[Any, Any] | None:
     """Returns the `GradScaler` whose `step` is running, and its optimizer."""
     call = _arguments_of(torch.amp.GradScaler.__module__, "step")

@@ -134,12 +134,15 @@ class OnServers(Placement):
         is_stored = bool(model and model.stored)
         phase = model and self.dense.naming.is_first and model.store.phase()
         name = member.job.name if (member := Link(cluster).member) else ""
+        # Rows in files cannot wait in this process for its first step.
+        tables = self._state.pipeline.tables.groups()
+        has_files = any(rows.local.files for rows in tables)
         return Survey(
             is_stored,
             phase if phase is Phase.RESET else None,
             self.team.is_rejoining,
             f"stop all workers and call cluster.delete_job({name!r})",
-            resets_untrained=self._job is not None,
+            resets_untrained=self._job is not None or has_files,
             is_unrecorded=not is_stored and self.dense.was_trained(),
         )
 

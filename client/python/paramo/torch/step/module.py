@@ -31,6 +31,7 @@ class TableModule(nn.Module):
     _rows: Rows
     # Takes the lookups of an attached module; see serving/tables.py.
     _served: Any = None
+    _saves_rows = True  # in a state dict
 
     def __init__(self, cluster: Cluster) -> None:
         nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
@@ -83,6 +84,15 @@ class TableModule(nn.Module):
             listed.update(self._parameters)
             self._parameters = listed
 
+    @contextlib.contextmanager
+    def _leaving_rows_out(self) -> Iterator[None]:
+        """Serves a caller of `state_dict` that saves the rows itself."""
+        self._saves_rows = False
+        try:
+            yield
+        finally:
+            del self._saves_rows
+
     def __deepcopy__(self, memo: dict[int, Any]) -> TableModule:
         self._settle()
         other = memo[id(self)] = type(self).__new__(type(self))
@@ -97,7 +107,8 @@ class TableModule(nn.Module):
     def _save_to_state_dict(
         self, destination: Any, prefix: str, keep_vars: bool = False
     ) -> None:
-        self._save_tables(destination, prefix)
+        if self._saves_rows:
+            self._save_tables(destination, prefix)
         with self._without_tables():
             nn.Module._save_to_state_dict(self, destination, prefix, keep_vars)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import Any
 
 import torch
@@ -71,7 +72,7 @@ def save_rows(rows: Rows, metadata: dict[str, Any]) -> dict[str, Any]:
         if shared and rows in shared.stores:
             return {"snapshot": shared.reference(rows)}
         return {"snapshot": snapshots.take(rows, Part.VALUES).encode()}
-    stored = rows.stored(_INLINE_BYTES_MAX)
+    stored = None if _exceeds_inline(rows) else rows.stored(_INLINE_BYTES_MAX)
     if stored is None:
         return {"weight": too_large(rows, "rows").like(rows.gradient.handle)}
     keys, values = stored
@@ -81,6 +82,15 @@ def save_rows(rows: Rows, metadata: dict[str, Any]) -> dict[str, Any]:
         return {"weight": rows.pull(ids)}
     seed = torch.tensor(rows.seed % 2**63, device="cpu")
     return {"keys": keys, "values": values, "seed": seed}
+
+
+def is_present(rows: Rows, entries: dict[str, Any]) -> bool:
+    """Whether `save_rows` has made these entries since the last step."""
+    if "snapshot" not in entries:
+        return any(map(rows.checks.saved_rows.is_current, entries.values()))
+    saved = SavedTable.decode(entries["snapshot"])
+    stem = snapshots.new_name(rows).rpartition("-")[0]
+    return saved is not None and saved.snapshot.rpartition("-")[0] == stem
 
 
 def in_one_entry(entries: dict[str, Tensor]) -> Any:
@@ -235,6 +245,14 @@ def replace_rows(
 def inline_rows(entries: dict[str, Any]) -> tuple[Tensor, Tensor]:
     values = entries.get("weight", entries.get("values", torch.empty(0)))
     return entries.get("keys", torch.arange(len(values), device="cpu")), values
+
+
+def _exceeds_inline(rows: Rows) -> bool:
+    """Counts the stored rows of a large table without holding 1 GiB of them."""
+    if rows.table is None or fits_inline((rows.count or 0) * rows.dim * 4):
+        return False
+    sizes = itertools.accumulate(x.values.nbytes for x in rows.table.scan())
+    return not all(map(fits_inline, sizes))
 
 
 def _load_inline(

@@ -7,6 +7,7 @@ from torch import Tensor
 
 from paramo.table import Table
 from paramo.torch.table.accumulate import Sparse
+from paramo.torch.table.row_files import RowFiles
 from paramo.torch.table.saved_table import PendingRows
 from paramo.torch.table.translate import key_array
 
@@ -20,6 +21,7 @@ class LocalRows:
     Attributes:
         staged: sorted by key.
         pending: the rows of a snapshot, of which `staged` replaces some.
+        files: pretrained rows that the upload will stream.
         padding: its key, and the value that this process last gave to it.
         is_whole: all rows of the table have come from a local weight.
     """
@@ -27,13 +29,20 @@ class LocalRows:
     def __init__(self) -> None:
         self.staged: Sparse | None = None
         self.pending: PendingRows | None = None
+        self.files: RowFiles | None = None
         self.padding: tuple[int, Tensor] | None = None
         self.is_whole = False
         self._table: Table | None = None
         self._expires = False
 
     def clear(self) -> None:
-        self.staged = self.pending = None
+        self.staged = self.pending = self.files = None
+
+    def start_from(self, files: RowFiles) -> None:
+        """The files have all rows, also that of `padding_idx`."""
+        self.staged = self.padding = None
+        self.files = files
+        self.is_whole = True
 
     def take(self) -> Sparse | None:
         staged = self.staged

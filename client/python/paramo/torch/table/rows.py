@@ -326,6 +326,8 @@ class Rows:
                 self.local.staged = None
                 if staged is not None and self.spec.is_bounded:
                     self._add_missing(table, *staged, edits)
+            elif self.local.files:
+                self.local.files.load(self.cluster, table)
             elif staged is not None:
                 keys, values = staged
                 if moments and not has_moments and len(keys) != self.count:

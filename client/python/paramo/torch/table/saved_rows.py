@@ -61,6 +61,10 @@ class SavedRows:
         copy = _Copy(self, self._steps)
         _copies.update((_identity(entry), copy) for entry in entries)
 
+    def is_current(self, entry: Any) -> bool:
+        """Whether this value of a state dict was made since the last step."""
+        return _find_copy(entry) == _Copy(self, self._steps)
+
     def note_moments(self) -> None:
         self._has_new_moments = True
 

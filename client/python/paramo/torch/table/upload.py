@@ -35,8 +35,9 @@ def is_large(rows: Rows, moments: Moments) -> bool:
     """Whether an interrupted upload could leave the table incomplete. The
     upload of a single row is atomic."""
     staged = rows.local.staged
-    has_snapshot = rows.local.pending or "snapshot" in (moments or {})
-    return bool(has_snapshot) or (staged is not None and len(staged[0]) > 1)
+    if rows.local.pending or rows.local.files or "snapshot" in (moments or {}):
+        return True
+    return staged is not None and len(staged[0]) > 1
 
 
 def replaces_table(rows: Rows, moments: Moments, marks: Marks) -> bool:

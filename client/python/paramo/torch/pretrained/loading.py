@@ -1,0 +1,247 @@
+"""Lets `from_pretrained` leave the rows of large embeddings in their files.
+
+Transformers has no public way to skip a tensor, so `building` wraps the method
+that reads the checkpoint. That method still loads all other tensors.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import copy
+import functools
+import importlib
+import inspect
+import os
+import sys
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from torch import Tensor, nn
+
+from paramo.errors import InvalidArgument
+from paramo.torch.table.row_files import LOAD_WHOLE, RowFiles
+
+_LOADER = "_load_pretrained_model"
+_DISTRIBUTED_LOADER = "_load_and_finalize_distributed_pretrained_model"
+_RELEASE_MIN = 5, 27
+_DTYPES = "F32", "F16", "BF16"
+
+
+class _Stored(NamedTuple):
+    """A tensor of the checkpoint. Indexing `lazy` reads its values."""
+
+    path: str
+    lazy: Any
+
+
+class PretrainedLoads(contextlib.ExitStack):
+    """Wraps the loaders of Transformers, from `watch` until it is closed.
+
+    Args:
+        record_of: returns the record of a weight that `building` has left
+            unallocated, or None. A load sets the record's `files`.
+    """
+
+    def __init__(self, record_of: Callable[[Tensor], Any]) -> None:
+        super().__init__()
+        self._record_of = record_of
+        self._is_watching = False
+
+    def watch(self) -> None:
+        """Call this for each unallocated weight. `from_pretrained` builds its
+        model before it reads the checkpoint, so that is early enough."""
+        package = sys.modules.get("transformers.modeling_utils")
+        if package and not self._is_watching:
+            self._is_watching = True
+            self._wrap(package.PreTrainedModel, _LOADER, self._load)
+            self._wrap(package.PreTrainedModel, _DISTRIBUTED_LOADER, _refuse)
+
+    def _wrap(self, base: type, name: str, load: Callable[..., Any]) -> None:
+        """Both loaders take the model as their first argument."""
+        if not hasattr(base, name):
+            return
+        plain = getattr(base, name)
+
+        @functools.wraps(plain)
+        def wrapped(model: nn.Module, *args: Any, **kwargs: Any) -> Any:
+            if not (tables := self._unloaded(model)):
+                return plain(model, *args, **kwargs)
+            _check_release()
+            call = inspect.signature(plain).bind(model, *args, **kwargs)
+            return load(plain, call.arguments, tables)
+
+        original = vars(base)[name]
+        is_method = inspect.isfunction(original)
+        setattr(base, name, wrapped if is_method else staticmethod(wrapped))
+        self.callback(setattr, base, name, original)
+
+    def _unloaded(self, model: nn.Module) -> dict[str, Tensor]:
+        """Returns the weights to leave in their files, by key. A tied weight
+        cannot be a table, so Transformers loads it."""
+        weights = dict(model.named_parameters(remove_duplicate=False))
+        uses = collections.Counter(weights.values())
+        tied = getattr(model, "all_tied_weights_keys", {})
+        return {
+            key: weight
+            for key, weight in weights.items()
+            if (record := self._record_of(weight))
+            and record.files is None
+            and uses[weight] == 1
+            and key not in {*tied, *tied.values()}
+        }
+
+    def _load(
+        self,
+        plain: Callable[..., Any],
+        arguments: dict[str, Any],
+        tables: Mapping[str, Tensor],
+    ) -> Any:
+        model = arguments["model"]
+        config = arguments["load_config"]
+        paths = arguments["checkpoint_files"] or [""]
+        if config.device_mesh is not None:
+            _refuse(plain, arguments, tables)
+        if not all(str(x).endswith(".safetensors") for x in paths):
+            raise _refusal(
+                f"{min(tables)} can be streamed only from safetensors files",
+                f"convert the checkpoint; {LOAD_WHOLE}",
+            )
+        with contextlib.ExitStack() as opened:
+            stored = _open(paths, opened)
+            mapping = config.weight_mapping or []
+            files = {
+                key: _row_files(key, tables[key], names, stored)
+                for key, names in _sources(model, mapping, stored, tables)
+            }
+            left = {name for x in files.values() for _, name in x.parts}
+            arguments["state_dict"] = {
+                name: x.lazy for name, x in stored.items() if name not in left
+            }
+            # Transformers reserves device memory for the expected keys.
+            keys = arguments.get("expected_keys") or model.state_dict()
+            arguments["expected_keys"] = [x for x in keys if x not in tables]
+            report, *rest = plain(**arguments)
+        for key, weight in tables.items():
+            report.missing_keys.discard(key)
+            module = model.get_submodule(key.rpartition(".")[0])
+            vars(module)["_is_hf_initialized"] = True
+            vars(weight)["_is_hf_initialized"] = True
+            self._record_of(weight).files = files[key]
+        return report, *rest
+
+
+def _open(paths: Sequence[Any], stack: contextlib.ExitStack) -> Any:
+    """Returns a `_Stored` for each name. The files are not mapped, because
+    Linux refuses a private mapping that exceeds the memory."""
+    safetensors = importlib.import_module("safetensors")
+    stored = {}
+    for path in map(os.path.abspath, paths):
+        file = safetensors.safe_open(path, "pt", backend="pread")
+        stack.enter_context(file)
+        for name in file.keys():  # noqa: SIM118
+            stored[name] = _Stored(path, file.get_slice(name))
+    return stored
+
+
+def _sources(
+    model: Any,
+    mapping: Sequence[Any],
+    names: Collection[str],
+    keys: Collection[str],
+) -> list[tuple[str, list[str]]]:
+    """Returns each key with the names of its consecutive parts, as the model's
+    conversion `mapping` defines them."""
+    core = importlib.import_module("transformers.core_model_loading")
+    state = model.state_dict()
+
+    def rename(name: str, transforms: Sequence[Any]) -> Any:
+        renamings = [x for x in transforms if not hasattr(x, "operations")]
+        converters = [x for x in transforms if hasattr(x, "operations")]
+        key, pattern = core.rename_source_key(
+            name, renamings, converters, model.base_model_prefix, state
+        )
+        is_literal = key not in state and name in state
+        return (name, None) if is_literal else (key, pattern)
+
+    probe = copy.deepcopy(mapping)  # a transform remembers what it has matched
+    found: dict[str, list[str]] = {key: [] for key in keys}
+    for name in sorted(names, key=core.dot_natural_key):
+        key, pattern = rename(name, probe)
+        if key not in found:
+            continue
+        rename(name, mapping)  # `save_pretrained` reverts only those in use
+        found[key].append(name)
+        for transform in mapping if pattern else ():
+            is_used = pattern in transform.source_patterns
+            if is_used and not _joins_rows(transform, core):
+                raise _refusal(
+                    f"Transformers computes {key} from {name}, and does not "
+                    "merely join consecutive rows",
+                    LOAD_WHOLE,
+                )
+    return list(found.items())
+
+
+def _joins_rows(transform: Any, core: Any) -> bool:
+    return len(transform.source_patterns) == 1 and all(
+        type(x) is core.Concatenate and x.dim == 0
+        for x in getattr(transform, "operations", ())
+    )
+
+
+def _row_files(
+    key: str, weight: Tensor, names: list[str], stored: Mapping[str, _Stored]
+) -> RowFiles:
+    """Raises InvalidArgument unless the parts make up exactly the weight."""
+    count, dim = weight.shape
+    if not names:
+        raise _refusal(
+            f"the checkpoint has no rows for {key}",
+            "load a folder that save_pretrained has written. A Trainer's "
+            "checkpoint that refers to a snapshot needs resume_from_checkpoint",
+        )
+    hint = "check that the checkpoint is complete, and fits the configuration"
+    found = 0
+    for name in names:
+        shape = stored[name].lazy.get_shape()
+        if (dtype := stored[name].lazy.get_dtype()) not in _DTYPES:
+            raise _refusal(
+                f"{name} has the type {dtype}",
+                f"convert it to one of {', '.join(_DTYPES)}",
+            )
+        if shape[1:] != [dim]:
+            raise _refusal(
+                f"{name} has the shape {shape}, but {key} has {dim} columns",
+                hint,
+            )
+        found += shape[0]
+    if found != count:
+        raise _refusal(
+            f"{key} has {count:,} rows, but the checkpoint has {found:,} rows "
+            f"in {len(names)} part{'s' * (len(names) > 1)}",
+            hint,
+        )
+    return RowFiles(tuple((stored[x].path, x) for x in names), (count, dim))
+
+
+def _check_release() -> None:
+    release = sys.modules["transformers"].__version__
+    if tuple(map(int, release.split(".")[:2])) < _RELEASE_MIN:
+        raise _refusal(
+            f"Transformers {release} cannot leave an embedding in its files",
+            "upgrade to {}.{} or later; {}".format(*_RELEASE_MIN, LOAD_WHOLE),
+        )
+
+
+def _refuse(_: Any, __: Any, tables: Collection[str]) -> None:
+    raise _refusal(
+        f"{min(tables)} cannot be streamed with distributed_config, or from a "
+        "distributed checkpoint",
+        "load safetensors files without distributed_config, and call "
+        "fully_shard yourself",
+    )
+
+
+def _refusal(message: str, hint: str) -> InvalidArgument:
+    return InvalidArgument(message, action="load a pretrained model", hint=hint)
