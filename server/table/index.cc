@@ -129,7 +129,17 @@ RowIndex::Part RowIndex::MakePart(absl::Span<const Entry> entries) {
   const size_t bytes = part.group_count * sizeof(Group);
   part.block = AllocateBlock(bytes);
   std::memset(static_cast<void*>(part.block.get()), 0, bytes);
-  for (const Entry& entry : entries) part.Place(entry.hash, entry.row);
+  // This places the rows as Place does. Consecutive entries mostly share their
+  // group, so Place's load of the tags would stall on the previous store.
+  absl::InlinedVector<uint8_t, 128> filled(part.group_count, 0);
+  for (const Entry& entry : entries) {
+    size_t at = part.HomeOf(entry.hash);
+    while (filled[at] == kSlots) at = part.Next(at);
+    const uint8_t slot = filled[at]++;
+    part.groups()[at].tags[slot] = TagOf(entry.hash);
+    part.groups()[at].rows[slot] = entry.row;
+  }
+  part.used = static_cast<uint32_t>(entries.size());
   return part;
 }
 
