@@ -120,6 +120,13 @@ class Team:
         this name runs `task`, while the others wait."""
         self.once(task)
 
+    def write_together(self, table: str, task: Task) -> bool:
+        """As `write_once`, for a change that every worker must follow. Returns
+        False, without running `task`, if a live worker has not made the call."""
+        if has_all := self.load_together():
+            self.write_once(table, task)
+        return has_all
+
     def agree_on(self, table: str, question: Callable[[], T]) -> T:
         """Returns what the cluster answers to the workers that have a table."""
         return question()
@@ -235,8 +242,7 @@ class JobTeam(Team):
         return [own]
 
     def has_lost_worker(self) -> bool:
-        sessions = self._member.sessions(fetch=True)[1]
-        live = sum(x.is_live for x in sessions)
+        live = len(self._live_ranks())
         return self._job.phase == "running" and live < self.size
 
     def once(self, task: Task) -> None:
@@ -330,6 +336,23 @@ class JobTeam(Team):
         else:
             self.once(task)
 
+    def write_together(self, table: str, task: Task) -> bool:
+        """Without BSP, a worker that does not make the call lets the barrier
+        pass only by leaving."""
+        job = self._job
+        expected = self._live_ranks()
+        is_bsp = self._member.policy == "bsp"
+        if is_bsp and _assigners[job] < len(expected):
+            return False
+        job.barrier("write-before")
+        live = self._live_ranks()
+        if not is_bsp and live != expected:
+            return False
+        if self.rank == min(live):
+            task()
+        job.barrier("write-after")
+        return True
+
     def load_together(self) -> bool:
         has_all = _assigners.get(self._job, 0) >= self.size
         return has_all and self._member.policy == "bsp"
@@ -384,9 +407,13 @@ class JobTeam(Team):
         self._job.barrier("mail-written", max(left, PATIENCE_SECONDS_MIN))
         return None
 
+    def _live_ranks(self) -> set[int]:
+        sessions = self._member.sessions(fetch=True)[1]
+        return {x.rank for x in sessions if x.is_live}
+
     def _has_training_peer(self, assigners: int) -> bool:
         """Returns False if the others have left without a further step."""
-        live = sum(x.is_live for x in self._member.sessions(fetch=True)[1])
+        live = len(self._live_ranks())
         pipelines = registry(self._cluster).pipelines
         return assigners < live or any(x.dense.moved() for x in pipelines)
 

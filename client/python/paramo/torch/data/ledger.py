@@ -112,6 +112,12 @@ class Ledger:
     def encode(self) -> str:
         return json.dumps({"format": FORMAT, **dataclasses.asdict(self)})
 
+    def has_begun(self) -> bool:
+        """Whether `epoch` has progress, which must be in the lanes."""
+        return self.cursor > 0 or any(
+            x.offset or x.covers or x.epoch > self.epoch for x in self.lanes
+        )
+
     def add(self, key: Any, owner: str | None) -> Lane:
         taken = {lane.slot for lane in self.lanes}
         slot = next(x for x in itertools.count() if x not in taken)

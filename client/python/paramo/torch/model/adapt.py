@@ -220,7 +220,7 @@ def _opens(rows: Rows) -> bool:
 
 def copy_rows(old: Table, rows: Rows) -> str:
     """Fills the new table of `rows`, and describes the change."""
-    if rows.target.is_init_inferred:
+    if rows.target.keeps_init(old):
         rows.target.options["init"] = initializer_of(old)
     new = rows.open()
     keeps_moments = old.rule == new.rule

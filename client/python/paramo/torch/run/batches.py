@@ -67,6 +67,14 @@ class Batches:
             self._has_epoch = True
         return self._progress.epoch
 
+    def resumes_within_epoch(self) -> bool:
+        """Whether the first loop is yet to come, and will continue an epoch."""
+        if self.has_looped:
+            return False
+        ledger = self.feed.current()
+        has_begun = ledger.epoch >= self.epoch and ledger.has_begun()
+        return has_begun or self._progress.batch > 0
+
     def prepare_load(self) -> None:
         """Call this before the workers meet to load a position, if this worker
         has taken no batch."""

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from paramo.errors import ParamoError
 from paramo.internal import Link
+from paramo.torch.messages import warn
 from paramo.torch.model import separation
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.starts import Starts
@@ -184,6 +185,27 @@ class RunRole(Role):
         team.write_once(declared, separate)
         separation.follow(model, keys[rows])
         return rows.name != shared
+
+    def admit_reset(self, table: str) -> bool:
+        """A restart repeats the code that precedes its epoch's loop. A reset in
+        that code is due only if the epoch has not begun."""
+        state = self._state()
+        if not (state and self._is_open) or self.steps != self._steps_at_start:
+            return True
+        loops = [run.batches for run in state.model_runs()]
+        if begun := [x for x in loops if x.resumes_within_epoch()]:
+            warn(
+                f"the run resumes within epoch {begun[0].epoch}, so {table} "
+                "ignores this reset, which would erase that epoch's training. "
+                "To reset the table now, start a new run="
+            )
+        elif any(x.epoch for x in loops):
+            team_of(self._cluster).allow_loads()
+        return not begun
+
+    def await_versions(self) -> None:
+        if model := self._model():
+            model.publisher.wait()
 
     def before_load(self) -> None:
         if model := self._model():

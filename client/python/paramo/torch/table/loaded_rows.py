@@ -6,7 +6,7 @@ Storing those would admit their keys, or displace trained rows under max_rows.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import torch
@@ -15,9 +15,11 @@ from torch import Tensor
 from paramo.internal import Link
 from paramo.table import RowLimits, Table
 from paramo.torch.messages import invalid
-from paramo.torch.table.rows import Rows
 from paramo.torch.table.target import initializer_of
 from paramo.torch.table.translate import INITIAL_SUM, key_array
+
+if TYPE_CHECKING:
+    from paramo.torch.table.rows import Rows
 
 
 def limits_of(rows: Rows) -> RowLimits:

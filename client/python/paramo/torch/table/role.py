@@ -63,5 +63,12 @@ class Role:
             raise sharing.refusal(rows.name, user, "the load", OWN_TABLE)
         return user is None
 
+    def admit_reset(self, table: str) -> bool:
+        """Returns False if a restart repeats a reset that it has made."""
+        return True
+
+    def await_versions(self) -> None:
+        """Waits until the versions that this process publishes are written."""
+
     def before_load(self) -> None:
         """Records that the saved dense layers may no longer fit the rows."""

@@ -57,7 +57,7 @@ class Owner(Protocol):
         self, keys: Tensor, values: Tensor, result: Result | None = None
     ) -> None: ...
 
-    def set_init(self, init: rules.Initializer) -> bool: ...
+    def reset(self, init: rules.Initializer) -> None: ...
 
 
 class TableRows(TableSource):
@@ -147,9 +147,9 @@ class TableRows(TableSource):
         raise invalid(
             f"{self.name} has hashed keys, so its weight is a placeholder that "
             "does not reach the rows",
-            "use init=, state_dict, load_state_dict, or the embedding's "
-            "output. Call distribute before DistributedDataParallel, with the "
-            "module that it wraps",
+            "use init=, reset_parameters, state_dict, load_state_dict, or the "
+            "embedding's output. Call distribute before "
+            "DistributedDataParallel, with the module that it wraps",
         )
 
     def too_large(self, count: int) -> Exception:
@@ -158,7 +158,8 @@ class TableRows(TableSource):
             "which exceed 1 GiB",
             "call the module or index its weight; rank rows with "
             "module.topk; set initial rows with init= or "
-            'table_options={"init": ...}',
+            'table_options={"init": ...}, and return to them with '
+            "reset_parameters",
         )
 
     def shortcut(self, func: Any, args: Any, kwargs: Any) -> Any:
@@ -202,8 +203,10 @@ class TableRows(TableSource):
             return NotImplemented
         if func in _GATHERS:
             return self._select(func, args, kwargs)
-        if not self.fits() and (init := equivalent_initializer(func, args)):
-            return args[0] if self.rows.set_init(init) else NotImplemented
+        init = equivalent_initializer(func, args)
+        if init and (not self.fits() or self.rows.checks.has_outside_keys):
+            self.rows.reset(init)
+            return args[0]
         return NotImplemented
 
     def check_group(self, group: dict[str, Any]) -> None:
@@ -261,6 +264,8 @@ def equivalent_initializer(func: Any, args: Any) -> rules.Initializer | None:
         return rules.Normal(second)
     if func is aten.uniform_.default and first == -second:
         return rules.Uniform(second)
+    if func is aten.uniform_.default and first < second:
+        return rules.UniformRange(first, second)
     if func in (aten.zero_.default, aten.fill_.Scalar):
         return rules.Constant(first)
     return None

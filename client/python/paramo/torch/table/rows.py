@@ -25,6 +25,7 @@ from paramo.torch.table.gradient import RowGradient, Sparse
 from paramo.torch.table.local_rows import LocalRows
 from paramo.torch.table.marks import Marks, WriteCheck
 from paramo.torch.table.pusher import Pusher
+from paramo.torch.table.reset import TableReset, admit_reset
 from paramo.torch.table.role import OWN_TABLE, Origin, Role
 from paramo.torch.table.row_source import TableRows
 from paramo.torch.table.saved_table import Part, PendingRows, SavedTable
@@ -138,7 +139,7 @@ class Rows:
             is_derived=False,
         )
         options = {**self.target.options, "seed": self.seed}
-        if self.target.is_init_inferred:
+        if self.target.keeps_init(self.source()):
             options["init"] = initializer_of(self.source())
         other = Rows(
             self.cluster,
@@ -445,14 +446,20 @@ class Rows:
         weight = weight[: self.count].float()
         self.write(torch.arange(len(weight), device="cpu"), weight)
 
-    def set_init(self, init: Initializer) -> bool:
-        """Replaces the initializer; returns False once the table exists."""
-        if self.table is None and not self._ignores_initial_rows():
+    def reset(self, init: Initializer, zeroes_padding: bool = False) -> None:
+        """Gives all rows new values from `init`, without holding the rows."""
+        if not admit_reset(self):
+            return
+        if self.table is not None:
+            TableReset(self, init, zeroes_padding).run(all_rows())
+        elif not self._ignores_initial_rows():
+            self.target.is_init_inferred |= init != self.target.options["init"]
             self.target.options["init"] = init
-            self.target.is_init_inferred = True
             self.local.clear()
             self._unbind()
-        return self.table is None
+            if zeroes_padding and (padding := self.local.padding):
+                self.local.padding = padding[0], torch.zeros_like(padding[1])
+                self.local.keep_only_padding()
 
     def _unbind(self, source: Table | None = None) -> None:
         self._back(Staged(source))

@@ -38,6 +38,8 @@ from paramo.torch.table.spec import TableSpec
 Request = tuple[str, int, dict[str, Any]]  # as `Link.create_tables` takes it
 
 _CHECKED_FLOATS_MAX = 1 << 20  # in one request
+# A reset draws the lower bits of a seed; see `Target.seed_after_reset`.
+_DRAWN_BITS = 36
 
 
 class ModelScale(Normal):
@@ -77,6 +79,27 @@ class Target:
     def is_synced(self) -> bool:
         return self.options.get("durability") == "synced"
 
+    @property
+    def given_init(self) -> Initializer | None:
+        """Returns the program's "init", unless that is PyTorch's default."""
+        init: Initializer | None = self.options.get("init")
+        is_derived = self.is_init_inferred or isinstance(init, ModelScale)
+        return None if is_derived or init == Normal(1) else init
+
+    def seed_after_reset(self, old: Table) -> int:
+        """Returns the seed of the table that replaces `old`.
+
+        That table may have another initializer than the options. The seed's
+        upper bits identify those options, so that they still open the table.
+        """
+        drawn = digest(str(old._core.info["seed"])) % (1 << _DRAWN_BITS)
+        return self._reset_tag() << _DRAWN_BITS | drawn
+
+    def keeps_init(self, table: Table) -> bool:
+        """Whether the table's initializer prevails over the option "init"."""
+        tag = table._core.info["seed"] >> _DRAWN_BITS
+        return self.is_init_inferred or tag == self._reset_tag()
+
     def find(self) -> Table | None:
         return find_table(self._cluster, self.name)
 
@@ -112,7 +135,7 @@ class Target:
         if found:
             options = {"schedule": found.schedule} | options | limits_of(found)
             options["seed"] = found._core.info["seed"]
-            if self._is_measured():
+            if self._is_measured() or self.keeps_init(found):
                 options["init"] = initializer_of(found)
             if pusher.has_sparse_adam and found.rule == "adam":
                 pusher.rule = translate.with_row_steps(pusher.rule)
@@ -177,8 +200,10 @@ class Target:
         """Another module's weight may have given the table its scale."""
         init = self.options.get("init")
         is_default = self._spec.is_bounded and init == Normal(1)
-        is_derived = self.is_init_inferred or isinstance(init, ModelScale)
-        return is_default or is_derived
+        return is_default or isinstance(init, ModelScale)
+
+    def _reset_tag(self) -> int:
+        return digest(repr(self.given_init)) >> _DRAWN_BITS
 
 
 def check_options(cluster: Cluster, targets: Iterable[Target]) -> None:
