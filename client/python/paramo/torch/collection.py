@@ -13,6 +13,7 @@ from paramo.torch import private
 from paramo.torch.embedding import EmbeddingBag
 from paramo.torch.step import id_copies
 from paramo.torch.step.calls import Call
+from paramo.torch.step.dry_run import running
 from paramo.torch.step.reads import reads
 
 _MODULES = "torchrec.modules.embedding_modules"
@@ -51,6 +52,7 @@ def _look_up(collection: Any, features: Any) -> Any:
         and not features.variable_stride_per_key()
         and features.inverse_indices_or_none() is None
         and _are_plain(modules)
+        and not running.recorder
     ):
         return None
     wanted = [

@@ -18,6 +18,7 @@ from paramo.torch.messages import check_existing, invalid
 from paramo.torch.names import digest, table_name
 from paramo.torch.registry import registry
 from paramo.torch.step.calls import Pooling
+from paramo.torch.step.dry_run import running
 from paramo.torch.step.inputs import check_keys, make_call
 from paramo.torch.step.module import TableModule
 from paramo.torch.step.reads import reads
@@ -230,8 +231,11 @@ class _SingleTable(TableModule):
         check_keys(rows := self._rows, ids)
         if self._parameters.get("weight") is not rows.gradient.handle:
             raise _replaced()  # by functional_call, for example
-        if not (self.training and torch.is_grad_enabled()) and (
-            check := getattr(rows.owner(), "before_prediction", None)
+        predicts = not (self.training and torch.is_grad_enabled())
+        if (
+            predicts
+            and not running.recorder
+            and (check := getattr(rows.owner(), "before_prediction", None))
         ):
             check(rows)
         return rows
@@ -245,6 +249,8 @@ class _SingleTable(TableModule):
     ) -> Tensor:
         rows = self._rows
         dtype = self._output_dtype or rows.gradient.handle.dtype
+        if recorder := running.recorder:
+            return recorder.look_up(rows, pooling, dtype, ids, offsets, weights)
         call = make_call(rows, pooling, dtype, ids, offsets, weights)
         shared = reads(self.cluster)
         if not private.IS_TESTED:

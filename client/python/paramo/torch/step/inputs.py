@@ -53,7 +53,7 @@ def make_call(
     """
     shape: tuple[int, ...] = ids.shape
     if pooling[0] is not None:
-        shape = (_count_bags(pooling, ids, offsets, weights),)
+        shape = (count_bags(pooling, ids, offsets, weights),)
     is_weighted = weights is not None
     call = Call(rows, pooling, shape, ids.device, dtype, is_weighted)
     if weights is not None and not weights.dtype.is_floating_point:
@@ -101,7 +101,7 @@ def host_integers(tensors: Sequence[Tensor]) -> list[Integers]:
     )
 
 
-def _count_bags(
+def count_bags(
     pooling: Pooling,
     ids: Tensor,
     offsets: Tensor | None,

@@ -1,0 +1,224 @@
+"""Runs a model's own code on a coming batch, only to see its tables' ids.
+
+The code runs before its turn and again in the forward pass, so the first run
+must change nothing. It therefore ends before the first operator that would
+compute a dense layer or have a lasting effect.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import functools
+import random
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple, NoReturn
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+from torch.nn.modules.module import register_module_forward_pre_hook
+
+from paramo.torch import private
+from paramo.torch.foreign import is_instance
+from paramo.torch.messages import invalid
+from paramo.torch.step.calls import Pooling
+from paramo.torch.step.inputs import count_bags
+from paramo.torch.table.rows import Rows
+from paramo.torch.tensor.virtual import Virtual, aten, written
+
+# Calls the model's tables for a batch. Its result is ignored.
+LookupsOf = Callable[[Any], object]
+
+_HINT = (
+    "call only the submodule that computes the keys and passes them to the "
+    "table. If the keys need more than that, name them with keys="
+)
+
+# A run changes settings of the whole process, and then restores them.
+_lock = threading.RLock()
+
+
+class _Running(threading.local):
+    recorder: Recorder | None = None
+
+
+running = _Running()
+
+
+class DryRun:
+    """Runs the function of `lookups=` on the batches of one pass."""
+
+    def __init__(self, function: LookupsOf) -> None:
+        self._function = function
+        self._has_reached_table = False
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def inputs(self, batch: Any) -> list[tuple[Rows, Tensor]]:
+        """Returns the table and the ids of each lookup, in their order.
+
+        Raises:
+            InvalidArgument: the function has ended before its first table, and
+                has reached no table in an earlier batch either.
+        """
+        recorder = Recorder()
+        # The function may replace the entries of its batch.
+        own = private.tree_map_only(object, _shallow_copy, batch)
+        with recorder.recording(), contextlib.suppress(_Ended):
+            self._function(own)
+        self._has_reached_table |= bool(recorder.inputs)
+        if recorder.end and not self._has_reached_table:
+            raise invalid(
+                f"lookups= {recorder.end} before it calls a table", _HINT
+            )
+        return recorder.inputs
+
+
+class _Ended(Exception):
+    """Unwinds the function of a dry run."""
+
+
+class _Operator(NamedTuple):
+    is_view: bool
+    writes: bool
+    end: str | None  # why no dry run may use it
+
+
+class Recorder(private.TorchDispatchMode):
+    """Sees the modules, operators and lookups of one dry run.
+
+    Attributes:
+        inputs: the table and the ids of each lookup.
+        end: what the function was about to do, if it was ended.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self.inputs: list[tuple[Rows, Tensor]] = []
+        self.end: str | None = None
+        self._made: set[Any] = set()  # the storages that the run may write
+        self._outputs: set[Any] = set()  # those of tables, without values
+        self._undo = contextlib.ExitStack()
+
+    @contextlib.contextmanager
+    def recording(self) -> Iterator[None]:
+        with _lock, self._undo as undo:
+            undo.callback(random.setstate, random.getstate())
+            undo.callback(np.random.set_state, np.random.get_state(False))
+            # A compiled graph would hide its operators.
+            if hasattr(torch.compiler, "set_stance"):  # since PyTorch 2.6
+                undo.enter_context(torch.compiler.set_stance("force_eager"))
+            undo.enter_context(register_module_forward_pre_hook(self._enter))
+            undo.callback(setattr, running, "recorder", running.recorder)
+            running.recorder = self
+            with torch.no_grad(), self:
+                yield
+
+    def look_up(
+        self,
+        rows: Rows,
+        pooling: Pooling,
+        dtype: torch.dtype,
+        ids: Tensor,
+        offsets: Tensor | None,
+        weights: Tensor | None,
+    ) -> Tensor:
+        """Records a call as `make_call` takes it. Returns an output that has
+        the right shape and no values."""
+        self.inputs.append((rows, ids.clone()))
+        shape: tuple[int, ...] = ids.shape
+        if pooling[0] is not None:
+            shape = (count_bags(pooling, ids, offsets, weights),)
+        return self._output((*shape, rows.dim), dtype, ids.device)
+
+    def __torch_dispatch__(
+        self, func: Any, types: Any, args: Any = (), kwargs: Any = None
+    ) -> Any:
+        kwargs = kwargs or {}
+        operator = _describe(func)
+        if operator.end:
+            self._stop(operator.end)
+        for tensor in _tensors((*args, *kwargs.values())):
+            if isinstance(tensor, Virtual):
+                self._stop("uses a table's weight")
+            if isinstance(tensor, nn.Parameter) and tensor.is_floating_point():
+                self._stop(f"uses a dense parameter of {list(tensor.shape)}")
+            if self._outputs and _storage(tensor) in self._outputs:
+                if func is aten._to_copy.default:
+                    dtype = kwargs.get("dtype") or tensor.dtype
+                    device = kwargs.get("device") or tensor.device
+                    return self._output(tensor.shape, dtype, device)
+                if not operator.is_view:
+                    self._stop("uses a table's output")
+        if operator.writes:
+            changed = _tensors(written(func, args, kwargs))
+            if not self._made.issuperset(map(_storage, changed)):
+                self._stop("changes a buffer or the batch in place")
+        result = func(*args, **kwargs)
+        if not operator.is_view:
+            self._made.update(map(_storage, _tensors([result])))
+        return result
+
+    def _enter(self, module: nn.Module, _: Any) -> None:
+        """Precedes the module's own hooks, and those of FSDP2."""
+        if running.recorder is not self:  # another thread calls the module
+            return
+        if (
+            isinstance(module, nn.parallel.DistributedDataParallel)
+            or is_instance(module, "torch.distributed.fsdp", "FSDPModule")
+            or hasattr(module, private.COMPILED)
+        ):
+            self._stop(f"calls the wrapped module {type(module).__name__}")
+        own = vars(module)
+        for held in (own, *(own[x] for x in private.TENSOR_DICTS)):
+            if isinstance(held, dict):  # a scripted module's are not
+                self._undo.callback(_restore, held, dict(held))
+
+    def _output(
+        self, shape: tuple[int, ...], dtype: torch.dtype, device: torch.device
+    ) -> Tensor:
+        output = torch.empty(shape, dtype=dtype, device=device)
+        self._outputs.add(_storage(output))
+        return output
+
+    def _stop(self, end: str) -> NoReturn:
+        self.end = self.end or end
+        raise _Ended(f"lookups= {end}")
+
+
+@functools.cache
+def _describe(func: Any) -> _Operator:
+    end = None
+    if torch.Tag.nondeterministic_seeded in func.tags:
+        end = "draws random numbers"
+    elif "c10d" in func.namespace:
+        end = "communicates with other ranks"
+    # `torch.tensor` presents its new tensor as a view.
+    is_view = func.is_view and func is not aten.lift_fresh.default
+    return _Operator(is_view, func._schema.is_mutable, end)
+
+
+def _tensors(values: Iterable[Any]) -> Iterator[Tensor]:
+    """Takes the arguments or results of an operator."""
+    for value in values:
+        if isinstance(value, Tensor):
+            yield value
+        elif isinstance(value, (list, tuple)):
+            yield from _tensors(value)
+
+
+def _storage(tensor: Tensor) -> object:
+    """Returns an object that is the same for all views of the tensor."""
+    is_strided = tensor.layout == torch.strided
+    return tensor.untyped_storage() if is_strided else tensor
+
+
+def _shallow_copy(value: object) -> object:
+    return value if isinstance(value, Tensor) else copy.copy(value)
+
+
+def _restore(held: dict[str, Any], before: dict[str, Any]) -> None:
+    for name in held.keys() - before.keys():
+        del held[name]
+    held.update(before)
