@@ -22,6 +22,7 @@ from paramo.torch.step.dry_run import running
 from paramo.torch.step.inputs import check_keys, make_call
 from paramo.torch.step.module import TableModule
 from paramo.torch.step.reads import reads
+from paramo.torch.table.reset import admit_reset
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.spec import TableSpec, Winner
 from paramo.torch.tensor import jagged
@@ -184,31 +185,22 @@ class _SingleTable(TableModule):
         return table
 
     def reset_parameters(self) -> None:
-        """Does nothing while all rows have their initial values.
+        """Gives all rows new values from `init`, or else standard normal ones.
+
+        The table may have any size. As in PyTorch, the moments stay, and the
+        row of `padding_idx` becomes zero. All workers must call it together.
 
         Raises:
-            InvalidArgument: the table has rows that `weight` cannot reach,
-                because its keys are hashed or it exceeds 1 GiB.
+            FailedPrecondition: another model uses the table, or a worker has
+                not made the call.
         """
         rows = self._rows
-        if rows.table is None:
-            staged = rows.local.staged
-            is_initial = staged is None or len(staged[0]) <= 1
-        else:
-            is_initial = rows.stored(4 * rows.dim) is not None
-        if is_initial:
-            return
-        source = rows.gradient.handle.source
-        is_hashed = not source.is_exact or rows.checks.has_outside_keys
-        if is_hashed or not (source.fits() or rows.table is None):
-            raise invalid(
-                f"reset_parameters cannot reach the rows of {rows.name}, which "
-                + ("has hashed keys" if is_hashed else "exceeds 1 GiB"),
-                "to return all rows to their initial values, call the "
-                'embedding\'s load_state_dict({"keys": torch.arange(0), '
-                f'"values": torch.empty(0, {rows.dim})}}) on every worker',
-            )
-        super().reset_parameters()  # type: ignore[misc]
+        init = rows.target.given_init
+        is_plain = rows.local.is_whole and rows.gradient.handle.source.fits()
+        if init or not is_plain:
+            rows.reset(init or Normal(1), zeroes_padding=True)
+        elif admit_reset(rows):  # PyTorch's generator draws the values
+            super().reset_parameters()  # type: ignore[misc]
 
     def __getstate__(self) -> Any:
         raise invalid("a table cannot be pickled", "save the state_dict")

@@ -298,7 +298,8 @@ def _check_seed(rows: Rows, seed: int) -> None:
     if not isinstance(init, Zeros | Constant) and seed != rows.seed % 2**63:
         warn(
             f"{rows.name} has another seed than the saved table, so untrained "
-            "keys differ; give both the same name and seed="
+            "keys differ. A reset changes the seed; otherwise give both the "
+            "same name and seed="
         )
 
 
