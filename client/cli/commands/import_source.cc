@@ -229,7 +229,7 @@ absl::StatusOr<std::vector<std::string>> NumberedNames(
     const std::vector<ImportPart>& parts, const ImportSelection& selection) {
   if (parts.size() < 2) {
     const std::string found =
-        parts.empty() ? "no array"
+        parts.empty() ? "no array; it must match whole names"
                       : "only " + parts.front().ToString() +
                             "; give the files of all parts, or its full name";
     return absl::InvalidArgumentError(
