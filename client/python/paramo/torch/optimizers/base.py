@@ -20,7 +20,12 @@ from paramo.torch.run.ending import reason_of
 from paramo.torch.run.placement import average
 from paramo.torch.run.run import Run
 from paramo.torch.run.step import Step
-from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader, prefetched
+from paramo.torch.step.prefetcher import (
+    KeysOf,
+    LookupsOf,
+    PrefetchedLoader,
+    prefetched,
+)
 from paramo.versions import Metrics, PublishRequest
 
 T = TypeVar("T")
@@ -150,6 +155,7 @@ class RunOptimizer(torch.optim.Optimizer):
         *,
         staleness: int = 0,
         keys: KeysOf | None = None,
+        lookups: LookupsOf | None = None,
     ) -> PrefetchedLoader[T]:
         """Wraps a loader, so that each step pulls the next batch's rows.
 
@@ -160,9 +166,9 @@ class RunOptimizer(torch.optim.Optimizer):
         It learns from the first batch which tensor, row, columns or feature of
         a `KeyedJaggedTensor` each table gets, also in nested containers and
         dataclasses. It checks the keys at every lookup, pulls as usual if they
-        differ, and reports a table that it keeps missing. With `keys`, only the
-        named tables are prefetched; return their ids in the model's order, with
-        repetitions. Of several optimizers, call it on the one that steps last.
+        differ, and reports a table that it keeps missing. With `keys` or
+        `lookups`, only the tables that they name or call are prefetched. Of
+        several optimizers, call it on the one that steps last.
 
         The loader is read ahead, and `break` discards those batches unless
         `batches` keeps the position. One that overwrites its last batch is read
@@ -181,15 +187,24 @@ class RunOptimizer(torch.optim.Optimizer):
                 for its own response: rows and dense parameters may lack the
                 last k steps, and it returns the `Ack` of an earlier step.
             keys: returns `{embedding module: its input}` for a batch, or a list
-                of inputs for a module that is called repeatedly. It is needed
-                if an input is not a tensor of the batch, or a slice of one.
+                of inputs for a module that is called repeatedly. Each input
+                has its ids in the model's order, with repetitions.
+            lookups: takes a batch, and calls the part of the model that
+                computes the keys and passes them to the tables. The tables only
+                record their ids. The call ends before it would use a dense
+                parameter, a table's weight or output, PyTorch's random numbers,
+                or a module of DDP, FSDP2 or `torch.compile`, or change a buffer
+                or the batch in place. Attributes that it sets on the called
+                modules are restored; it must change no other Python object.
 
         Raises:
-            InvalidArgument: `staleness` is not an integer from 0 to 16.
+            InvalidArgument: `staleness` is not an integer from 0 to 16, or both
+                `keys` and `lookups` are set. The loop raises it if the first
+                call of `lookups` is ended before it has reached a table.
         """
         pipeline = self._paramo_run.pipeline
         return prefetched(
-            pipeline.cluster, pipeline.steps, loader, staleness, keys
+            pipeline.cluster, pipeline.steps, loader, staleness, keys, lookups
         )
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]

@@ -19,7 +19,7 @@ from paramo.torch.optimizers.base import RunOptimizer
 from paramo.torch.optimizers.replicated import ReplicatedOptimizer
 from paramo.torch.run.batches import Batches
 from paramo.torch.step import clipping
-from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader
+from paramo.torch.step.prefetcher import KeysOf, LookupsOf, PrefetchedLoader
 
 T = TypeVar("T")
 
@@ -97,6 +97,7 @@ class HybridOptimizer(ReplicatedOptimizer):
         *,
         staleness: int = 0,
         keys: KeysOf | None = None,
+        lookups: LookupsOf | None = None,
     ) -> PrefetchedLoader[T]:
         """As `DistributedOptimizer.prefetch`; only rows can be stale.
 
@@ -105,7 +106,7 @@ class HybridOptimizer(ReplicatedOptimizer):
         if getattr(loader, "gi_code", None) is Batches.one_epoch.__code__:
             raise read_ahead_error()
         return RunOptimizer.prefetch(
-            self, loader, staleness=staleness, keys=keys
+            self, loader, staleness=staleness, keys=keys, lookups=lookups
         )
 
     def average_gradients(self, examples: int | None = None) -> None:

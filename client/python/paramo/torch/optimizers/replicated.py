@@ -257,7 +257,12 @@ class ReplicatedOptimizer(RunOptimizer):
         return nn.utils.clip_grad_norm_(parameters, max_norm, norm_type)
 
     def prefetch(
-        self, loader: Iterable[Any], *, staleness: int = 0, keys: Any = None
+        self,
+        loader: Iterable[Any],
+        *,
+        staleness: int = 0,
+        keys: Any = None,
+        lookups: Any = None,
     ) -> Any:
         """Returns `loader`, since a run without tables pulls nothing."""
         return loader

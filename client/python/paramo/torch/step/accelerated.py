@@ -25,6 +25,10 @@ def is_prepared(given: Any) -> bool:
     return is_instance(given, "accelerate.optimizer", "AcceleratedOptimizer")
 
 
+def is_prepared_loader(given: Any) -> bool:
+    return is_instance(given, "accelerate.data_loader", "DataLoaderAdapter")
+
+
 def plain_scheduler(scheduler: Any) -> Any:
     """A run is the same whether or not its scheduler was prepared."""
     if is_instance(scheduler, "accelerate.scheduler", "AcceleratedScheduler"):

@@ -44,6 +44,7 @@ class Call:
     stream: the current one of the call, on a device that has streams.
     unread: the arguments that are still on a device.
     arguments: their copy on the host, which also gets the rows.
+    lookups: those that have given it its rows.
     pull: sets `is_pulled`, or `error` if the rows will never arrive.
     """
 
@@ -51,6 +52,7 @@ class Call:
     ids_shape: tuple[int, ...]
     unread: Mapping[str, Any] | None = None
     pull: Callable[[], None] | None = None
+    lookups: Any = None
     is_pulled = False
     error: Exception | None = None
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -12,6 +13,7 @@ from paramo.torch.messages import invalid
 from paramo.torch.step import batch_tensors, key_sources
 from paramo.torch.step.batch_tensors import Named
 from paramo.torch.step.calls import Integers
+from paramo.torch.step.dry_run import DryRun, LookupsOf
 from paramo.torch.step.inputs import check_keys, host_integers
 from paramo.torch.step.key_sources import Constant, KeySource
 from paramo.torch.step.misses import Misses
@@ -25,7 +27,17 @@ Sources = dict[tuple[Rows, int], KeySource]
 # The ids of one expected lookup; they may share the batch's memory.
 Predicted = tuple[Rows, KeySource | None, Integers]
 
-KEYS_HINT = "pass keys=lambda batch: {embedding module: tensor of its ids}"
+# Of a step that accumulates gradients, so many batches are read ahead.
+STEP_BATCHES_MAX = 64
+
+KEYS_HINT = (
+    "pass lookups=lambda batch: submodule(batch) with the submodule that "
+    "computes the keys, or keys=lambda batch: {embedding module: its ids}"
+)
+_LOOKUPS_ADVICE = (
+    "lookups= must pass each table the same ids as the model does, before it "
+    "uses a dense parameter or a table's output"
+)
 
 
 class KeyPredictor:
@@ -33,38 +45,48 @@ class KeyPredictor:
     takes_lists: each item of the loop is a list of batches.
     """
 
-    def __init__(self, keys: KeysOf | None) -> None:
-        self._keys = keys
+    def __init__(self, keys: KeysOf | None, lookups: LookupsOf | None) -> None:
+        # Lists the lookups of a batch, unless they must be learned.
+        self._inputs: Callable[[Any], list[tuple[Rows, Tensor]]] | None = None
+        advice = f"If the model computes its keys, {KEYS_HINT}"
+        if keys is not None:
+            self._inputs = lambda batch: list(_named_inputs(keys(batch)))
+            advice = "keys= returns other ids than the model passes"
+        elif lookups is not None:
+            self._inputs = DryRun(lookups).inputs
+            advice = _LOOKUPS_ADVICE
         self.takes_lists = False
-        self._batch: Any = None  # the current one
-        self._tensors: Named | None = None  # its own, on the host
+        # The current batch, and then those that the loop has taken with it.
+        self._batches: deque[Any] = deque(maxlen=STEP_BATCHES_MAX)
+        self._tensors: list[Named] | None = None  # their own, on the host
         # Those of the current batch's lookups so far, and of an earlier batch.
         self._sources: Sources = {}
         self._earlier: Sources = {}
-        self.misses = Misses(
-            "keys= returns other ids than the model passes"
-            if keys
-            else f"If the model computes its keys, {KEYS_HINT}"
-        )
+        self.misses = Misses(advice)
 
     @property
     def sources(self) -> Sources:
         """Those that `predict` uses."""
         return self._sources or self._earlier
 
-    def begin(self, batch: Any, last_was_predicted: bool) -> None:
-        self.misses.end_batch(last_was_predicted)
-        self._batch = batch
+    def end_batches(self, were_predicted: bool) -> None:
+        """The loop has computed all the batches that it has taken."""
+        self.misses.end_batch(were_predicted)
+        self._batches.clear()
+
+    def begin(self, batch: Any) -> None:
+        if self._inputs is None:
+            self._batches.appendleft(batch)
         self._tensors = None
         self._earlier = self.sources
         self._sources = {}
 
     def predict(self, batch: Any) -> list[Predicted]:
-        if self._keys is not None:
+        if self._inputs is not None:
             named = [
                 x
                 for each in (batch if self.takes_lists else [batch])
-                for x in _named_inputs(self._keys(each))
+                for x in self._inputs(each)
             ]
             arrays = host_integers([ids for _, ids in named])
             return [(x[0], None, arrays[i]) for i, x in enumerate(named)]
@@ -84,20 +106,25 @@ class KeyPredictor:
     def learn(self, rows: Rows, keys: Integers) -> None:
         """Takes a lookup of the current batch that was not predicted."""
         ids = torch.from_numpy(keys)
-        if self._keys is not None:
+        if self._inputs is not None:
             return
         if self.misses.is_hopeless(rows):  # it is pulled on demand
             earlier = self._earlier.items()
             self._earlier = {x: y for x, y in earlier if x[0] is not rows}
             return
-        if (tensors := self._tensors) is None:
-            tensors = self._tensors = batch_tensors.on_host(self._batch)
+        if (batches := self._tensors) is None:
+            batches = list(map(batch_tensors.on_host, self._batches))
+            self._tensors = batches
+        # Batches that were taken together share their sources.
+        shared = self._sources if len(batches) > 1 else {}
         known = (
             source
-            for (of, _), source in self._earlier.items()
+            for (of, _), source in (*self._earlier.items(), *shared.items())
+            for tensors in batches
             if of is rows and key_sources.predicts(source, tensors, ids)
         )
-        source = next(known, None) or key_sources.find(tensors, ids)
+        found = filter(None, (key_sources.find(x, ids) for x in batches))
+        source = next(known, None) or next(found, None)
         self.note(rows, source or Constant(keys))
 
 

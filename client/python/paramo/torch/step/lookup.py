@@ -91,6 +91,7 @@ class Lookups:
         found = self._core.serve([call.arguments for call in calls])
         for call, index in zip(calls, found, strict=True):
             call.is_pulled = index >= 0
+            call.lookups = self if index >= 0 else None
         return found
 
     def keys(self, index: int) -> Tensor:

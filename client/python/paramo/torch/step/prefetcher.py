@@ -19,8 +19,13 @@ from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
 from paramo.torch.step import accelerated
 from paramo.torch.step.calls import Call
+from paramo.torch.step.dry_run import LookupsOf as LookupsOf
 from paramo.torch.step.early_pulls import EarlyPulls
-from paramo.torch.step.key_predictor import KEYS_HINT, KeyPredictor
+from paramo.torch.step.key_predictor import (
+    KEYS_HINT,
+    STEP_BATCHES_MAX,
+    KeyPredictor,
+)
 from paramo.torch.step.key_predictor import KeysOf as KeysOf
 from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.read_order import FAR_BATCHES, ReadOrder
@@ -29,9 +34,6 @@ from paramo.torch.step.steps import Steps
 from paramo.torch.table.rows import Rows
 
 T = TypeVar("T")
-
-# Of a step that accumulates gradients, so many batches are read ahead.
-_STEP_BATCHES_MAX = 64
 
 
 class _Prediction:
@@ -100,8 +102,19 @@ class PrefetchedLoader(Generic[T]):
         prefetcher.order = ReadOrder(self._loader)
         return prefetcher.run()
 
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """Accelerate's `skip_first_batches` rebuilds a loader by its class and
+        its private attributes. With another class, the result would lose its
+        epoch, and repeat the order of the first one."""
+        is_prepared = accelerated.is_prepared_loader(self._loader)
+        return type(self._loader if is_prepared else self)
+
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):
+        if name.startswith("_") and not (
+            accelerated.is_prepared_loader(vars(self).get("_loader"))
+            and name in vars(self._loader)
+        ):
             raise AttributeError(name)
         found = getattr(self._loader, name)
         own = {"state_dict": self._save, "load_state_dict": self._load}
@@ -127,18 +140,27 @@ def prefetched(
     loader: Iterable[T],
     staleness: int,
     keys: KeysOf | None,
+    lookups: LookupsOf | None,
 ) -> PrefetchedLoader[T]:
     """Implements an optimizer's `prefetch`."""
     if type(staleness) is not int or not 0 <= staleness <= 16:
         raise invalid(
             f"staleness is {staleness!r}", "pass a number of steps from 0 to 16"
         )
-    if keys is not None and not callable(keys):
-        raise invalid(f"keys is a {type(keys).__name__}", KEYS_HINT)
-    return PrefetchedLoader(
-        loader,
-        lambda batches: Prefetcher(cluster, steps, batches, staleness, keys),
-    )
+    for name, function in (("keys", keys), ("lookups", lookups)):
+        if function is not None and not callable(function):
+            raise invalid(f"{name} is a {type(function).__name__}", KEYS_HINT)
+    if keys is not None and lookups is not None:
+        raise invalid(
+            "prefetch has both keys and lookups",
+            "call all tables in the function of lookups",
+        )
+
+    def start(batches: Iterable[Any]) -> Prefetcher:
+        predictor = KeyPredictor(keys, lookups)
+        return Prefetcher(cluster, steps, batches, staleness, predictor)
+
+    return PrefetchedLoader(loader, start)
 
 
 class Prefetcher:
@@ -151,6 +173,10 @@ class Prefetcher:
 
     Every planned batch is announced to the servers. If they report evicted
     rows, `FAR_BATCHES` more batches are read, but only planned and announced.
+
+    A loop may take all batches of a step before it computes the first, as the
+    `Trainer` of Transformers does. A batch therefore keeps its rows if the loop
+    takes the next one without a lookup.
     """
 
     def __init__(
@@ -159,10 +185,10 @@ class Prefetcher:
         steps: Steps,
         loader: Iterable[Any],
         staleness: int,
-        keys: KeysOf | None,
+        predictor: KeyPredictor,
     ) -> None:
         self.staleness = staleness
-        self.predictor = KeyPredictor(keys)
+        self.predictor = predictor
         self.order = ReadOrder(loader)
         self.is_inner = False  # `batches` reads it, and not the reverse
         self.thread = threading.get_ident()
@@ -178,6 +204,8 @@ class Prefetcher:
         self._step_batches = 0  # of the last step
         self._coming: deque[_Batch] = deque()
         self._current = self._newest = _Batch(None)
+        self._is_used = True  # a lookup or a step has followed `_current`
+        self._held: list[_Prediction] = []  # of the batches taken with it
         self._has_accelerate = "accelerate" in sys.modules
 
     @property
@@ -207,6 +235,7 @@ class Prefetcher:
                 steps.lookahead = outer
             shared.sources.remove(self)
             self._loader = None
+            self._held = []
             for batch in (self._current, *self._coming):
                 batch.prediction = None
             if not self._cluster.closed:
@@ -219,6 +248,8 @@ class Prefetcher:
     def plan(self, step: int) -> list[Lookups]:
         """Returns the lookups to pull with `step`, for the coming batches."""
         self._current.prediction = None
+        self._is_used = True
+        self._held = []
         if self._is_outdated:
             self._drop_rows()
         if self._is_outside_batches():
@@ -229,7 +260,7 @@ class Prefetcher:
             )
             return []
         # The coming steps are expected to have as many batches as this one.
-        each = self._step_batches = min(max(self._taken, 1), _STEP_BATCHES_MAX)
+        each = self._step_batches = min(max(self._taken, 1), STEP_BATCHES_MAX)
         self._taken = 0
         if self.staleness or self.order.allows_ahead():
             before = self.order.contents(self._current.value)
@@ -259,24 +290,31 @@ class Prefetcher:
 
     def serve(self, calls: Sequence[Call]) -> None:
         """Gives their rows to the calls whose ids it has predicted."""
-        current = self._current
-        has_rows = current.step and not self._is_outdated
-        prediction = current.prediction if has_rows else None
-        found = [-1] * len(calls)
-        sources = []
-        predicted: set[Rows] = set()
-        if prediction:
-            lookups = prediction.lookups
-            sources = prediction.sources
-            found = lookups.serve(calls) if lookups.arrived else found
-            predicted = {rows for rows, _ in lookups.tables}
+        self._is_used = True
         predictor = self.predictor
+        missing = calls
+        predicted: set[Rows] = set()
+        for prediction in self._with_rows():
+            lookups = prediction.lookups
+            predicted |= {rows for rows, _ in lookups.tables}
+            if not (missing and lookups.arrived):
+                continue
+            sources = prediction.sources
+            found = lookups.serve(missing)
+            for call, index in zip(missing, found, strict=True):
+                if index >= 0 and (source := sources[index]) is not None:
+                    predictor.note(call.rows, source)
+            missing = [x for x in missing if not x.is_pulled]
         predictor.misses.note_hits([x.rows for x in calls if x.is_pulled])
-        for call, index in zip(calls, found, strict=True):
-            if index < 0:
-                self._note_miss(call, call.rows in predicted)
-            elif (source := sources[index]) is not None:
-                predictor.note(call.rows, source)
+        for call in missing:
+            self._note_miss(call, call.rows in predicted)
+
+    def _with_rows(self) -> list[_Prediction]:
+        """Returns those of the taken batches whose rows a step has pulled."""
+        if self._is_outdated:
+            return []
+        own = self._current.prediction if self._current.step else None
+        return [*self._held, own] if own else self._held
 
     def _note_miss(self, call: Call, was_predicted: bool) -> None:
         if len(ids := call.ids()):  # an empty lookup equals any empty tensor
@@ -300,14 +338,19 @@ class Prefetcher:
 
     def _drop_rows(self) -> None:
         self._is_outdated = False
+        self._held = []
         for batch in (self._current, *self._coming):
             if batch.step:
                 batch.step = 0
                 batch.prediction = None
 
     def _begin(self, batch: _Batch) -> None:
-        was_prefetched = bool(self._current.step) and not self._is_outdated
-        self.predictor.begin(batch.value, was_prefetched)
+        if self._is_used:
+            was_prefetched = bool(self._current.step) and not self._is_outdated
+            self.predictor.end_batches(was_prefetched)
+        self._held = [] if self._is_used else self._with_rows()
+        self._is_used = False
+        self.predictor.begin(batch.value)
         self._current = batch
         if batch.ends is not None:
             batch.ends.end_of_dataloader = True
@@ -336,7 +379,7 @@ class Prefetcher:
             Link(self._cluster).native
         ):
             for batch in self._read_ahead(far):
-                # The batch's own turn raises an error of `keys=` again.
+                # The batch's own turn raises the function's error again.
                 with contextlib.suppress(Exception):
                     batch.prediction = self._predict(batch, on_thread=True)
 

@@ -13,6 +13,7 @@ from torch import Tensor
 from paramo.cluster import Cluster
 from paramo.errors import NotFound
 from paramo.internal import Link
+from paramo.torch import private
 from paramo.torch.messages import table_replaced
 from paramo.torch.step import inputs, pooling
 from paramo.torch.step.calls import Call, wait_for_rows
@@ -85,6 +86,9 @@ class Reads:
         self._waiting: list[_Unfilled] = []
         self._outputs = PreparedOutputs()
         self.sources = Sources()
+        # The lookups since the last write. The graph of their outputs keeps
+        # them alive, so that activation checkpointing can repeat their calls.
+        self._recent: list[weakref.ref[Lookups]] = []
         # Each waits for an optimizer's steps in flight, if it still exists.
         self.drains: list[weakref.WeakMethod[Callable[[], None]]] = []
         # Raises the error of a step that has returned, or completes the step.
@@ -149,10 +153,15 @@ class Reads:
             self._waiting = []
             self._outputs.end_pass()
 
+    def pull_before_write(self) -> None:
+        """Pulls all waiting lookups. No later lookup gets their rows."""
+        self.pull()
+        self._recent = []
+
     def settle(self) -> None:
         """Completes all reads and steps, because rows are about to change."""
         self.graph = Graph()  # drops what a failed backward pass has left
-        self.pull()
+        self.pull_before_write()
         for drain in self.drains:
             if method := drain():
                 method()
@@ -163,15 +172,29 @@ class Reads:
         self.raise_deferred()
         inputs.read_all(calls)
         missing = [x for x in calls if not (x.is_pulled or x.error)]
+        if private.backward_pass_id() >= 0:
+            missing = self._repeat(missing)
         self.sources.serve(missing)
         while missing := [x for x in missing if not (x.is_pulled or x.error)]:
             try:
-                return _pull(missing)
+                _pull(missing)
             except NotFound:
                 if not (gone := [x for x in missing if x.rows.is_replaced()]):
                     raise
                 for call in gone:
                     call.error = table_replaced(call.rows.name)
+        if used := {x.lookups for x in calls if x.has_graph and x.lookups}:
+            earlier = [x for x in self._recent if x() and x() not in used]
+            self._recent = [*earlier, *map(weakref.ref, used)]
+
+    def _repeat(self, calls: list[Call]) -> list[Call]:
+        """Gives recomputed calls the rows of their forward pass, and returns
+        the other calls."""
+        for ref in self._recent[::-1]:
+            if calls and (lookups := ref()):
+                lookups.serve(calls)
+                calls = [x for x in calls if not x.is_pulled]
+        return calls
 
 
 def _pull(calls: Sequence[Call]) -> None:

@@ -94,7 +94,7 @@ class Steps:
         """Waits for the lookups and the steps that a new step must follow."""
         self._reads.raise_deferred()
         if self.lookahead and self._reads.sources.is_innermost(self.lookahead):
-            self._reads.pull()
+            self._reads.pull_before_write()
             self.catch_up()
         else:
             self._reads.settle()
