@@ -6,6 +6,7 @@ The rest of the package does not import PyTorch.
 from paramo.torch.optimizers.hybrid import HybridOptimizer
 from paramo.torch.optimizers.replicated import ReplicatedOptimizer, replicate
 from paramo.torch.allreduce.status import continue_run, reset_run
+from paramo.torch.build import building
 from paramo.torch.convert import distribute
 from paramo.torch.data.sampler import Sampler
 from paramo.torch.data.stream import Stream
@@ -41,6 +42,7 @@ __all__ = [
     "Sampler",
     "Stream",
     "attach",
+    "building",
     "continue_run",
     "distribute",
     "DensePart",

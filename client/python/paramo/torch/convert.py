@@ -5,16 +5,16 @@ from collections.abc import Mapping
 from typing import Any, Literal, cast, overload
 
 import torch
-from torch import Tensor, nn, optim
+from torch import nn, optim
 
 from paramo.cluster import Cluster
 from paramo.default_cluster import default_cluster
-from paramo.rules import Sync
-from paramo.torch import collection, ddp, foreign
+from paramo.rules import Initializer, Sync
+from paramo.torch import collection, ddp, foreign, unallocated
 from paramo.torch.embedding import set_deferring, to_table
 from paramo.torch.external import order, table_types
 from paramo.torch.external.ranks import Ranks
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import invalid, say
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import find_table, positional_tensors, table_name
 from paramo.torch.optimizers.distributed import (
@@ -28,21 +28,18 @@ from paramo.torch.run import process
 from paramo.torch.run.label import label_of
 from paramo.torch.step import accelerated
 from paramo.torch.step.table_set import check_connection
-from paramo.torch.table import (
-    combined,
-    first_rows,
-    meta,
-    selection,
-    torchrec_configs,
-    translate,
-)
+from paramo.torch.table import combined, selection, torchrec_configs, translate
 from paramo.torch.table import table_options as per_table
-from paramo.torch.table.meta_init import MetaInitialization, Start
-from paramo.torch.table.target import initializer_of
+from paramo.torch.table.built import (
+    has_values,
+    is_unplaced,
+    record_of,
+    released,
+)
+from paramo.torch.table.first_rows import FirstRows
 from paramo.torch.table.rows import by_handle
 from paramo.torch.table.selection import Tables
 from paramo.torch.team import uses_ddp
-from paramo.torch.tensor import sharded
 
 Existing = Literal["resume", "reset", "adapt"] | None
 
@@ -147,15 +144,14 @@ def distribute(
     """Converts `model` in place and returns the optimizer to use from now on.
 
     By default an `nn.Embedding` or `nn.EmbeddingBag` becomes a table if it is
-    sparse, or if the optimizer leaves unused rows alone. One on the meta device
-    does under any optimizer, without being allocated. Other embeddings, and all
-    with tied weights, hooks or options that tables lack, stay dense parameters.
-    Dense modules on the meta device are allocated, and call `reset_parameters`.
+    sparse, or if the optimizer leaves unused rows alone. One that `building`
+    has left unallocated, or that is on the meta device, does under any
+    optimizer. Other embeddings, and all with tied weights, hooks or options
+    that tables lack, stay dense parameters.
 
-    To initialize what is on the meta device, this function calls the model's
-    `reset_parameters`, `_init_weights` or `init_weights` on a copy without
-    values. Any other initialization of a meta embedding needs the option
-    "init". The start says what the rows of each new meta table start from.
+    The meta device keeps no record of an initialization. A new table from it
+    therefore needs the option "init" or TorchRec's `init_fn`. A dense layer on
+    it is refused, unless the cluster has its values or FSDP2 has sharded it.
 
     An optimizer that Accelerate has prepared is returned itself. It then drives
     Paramo's optimizer, and has all its attributes.
@@ -240,6 +236,7 @@ def distribute(
             "pass a new optimizer of torch.optim",
         )
     foreign.check_model(model, dense)
+    unallocated.allocate_shared(model)
     cluster = cluster or default_cluster()
     process.prepare(cluster, name, options["run"], optimizer, timeout, existing)
     name = name or default_model_name(cluster)
@@ -272,15 +269,27 @@ def distribute(
         is_stored = f"{plain[path]}.weight".lstrip(".") in bound.entries
         if reasons[module] is None and (resets or not is_stored):
             per_table.check_rows_stay(module, plain[path], extras[module])
+    configs = torchrec_configs.by_embedding(model)
+    names: dict[nn.Module, str] = {}
+    starts: dict[nn.Module, FirstRows] = {}
+    for path, module in selection.embeddings(model):
+        if reasons[module] is not None:
+            continue
+        names[module] = _table_name(bound, name, path, plain[path])
+        if not has_values(module.weight):
+            extra = extras[module]
+            config = None if extra.get("init") else configs.get(module)
+            record = unallocated.record_for(module, config)
+            starts[module] = start = FirstRows(plain[path], record, extra)
+            resumed = None if resets else names[module]
+            _check_start(bound, plain[path], module, start, resumed)
+    FirstRows.check_independent(starts.values())
+    unallocated.allocate_dense(bound, optimizer, weights, resets)
     if dense == "external":
         order.keep_from_ddp(model, weights)
     else:
         ddp.guard(model, weights, lambda: uses_ddp(cluster))
-    kept = weights | set(filter(sharded.is_sharded, model.parameters()))
-    is_new = resets or bound.stored is None
-    starts = _allocate(model, optimizer, kept, extras, is_new)
-    configs = torchrec_configs.by_embedding(model)
-    unplaced = [weight for weight in weights if weight.is_meta]
+    unplaced = list(filter(is_unplaced, weights))
     held = {p for group in optimizer.param_groups for p in group["params"]}
     set_deferring(model, held, defer)
     for path, module in selection.embeddings(model):
@@ -290,45 +299,30 @@ def distribute(
         if own is None and module.weight not in held:
             raise invalid(
                 f"the optimizer does not hold {plain[path]!r}",
-                "give it model.parameters(), frozen ones included",
+                "give it model.parameters(), frozen ones included; or first "
+                "call distribute for the optimizer that holds it",
             )
         extra = extras[module]
-        if module.weight.is_meta:
+        is_built = record_of(module.weight) is not None
+        if first := starts.get(module):
             (own or optimizer).state.pop(module.weight, None)
-        if start := starts.get(module):
-            start.check(path)
-            extra["init"] = start.initializer
-            if not resets:
-                _check_growth(bound, plain[path], module, start)
-        # A stored table may be named after a wrapper or a further optimizer.
-        earlier = (
-            []
-            if bound.is_copy
-            else [f"{name}.rows.{path}", f"{name}.rows.{plain[path]}"]
-        )
-        stored = f"{bound.name}.rows.{plain[path]}"
-        stored = next(
-            (
-                x
-                for x in earlier
-                if x != stored and find_table(cluster, table_name(x))
-            ),
-            stored,
-        )
+            extra |= first.options()
         starts_empty = per_table.choose_init(module, extra)
-        rows = to_table(module, defer, cluster=cluster, name=stored, **extra)
+        with released(module.weight):
+            rows = to_table(
+                module, defer, cluster=cluster, name=names[module], **extra
+            )
         notice = None
         if module in configs and "storage" not in extra:
             notice = torchrec_configs.storage_notice(configs[module], path)
-        rows.target.is_init_inferred = start is not None
-        rows.target.on_first_rows = functools.partial(
-            first_rows.announce, plain[path], start, notice
-        )
+        rows.target.on_first_rows = functools.partial(_announce, first, notice)
+        if first:
+            first.give_to(rows)
         if starts_empty:
             rows.local.keep_only_padding()
         if own is not None:
             rows.pusher.follow(own)
-        if tables is not None:
+        if tables is not None or is_built:
             rows.checks.accept_rule()
     table_types.follow_dense_layers(model, unplaced)
     collection.join_calls(model)
@@ -342,47 +336,53 @@ def distribute(
         return of_converted(model, why, optimizer, cluster, **options)
 
 
-def _allocate(
-    model: nn.Module,
-    optimizer: optim.Optimizer,
-    kept: set[Tensor],
-    options: Mapping[nn.Module, Mapping[str, Any]],
-    is_new: bool,
-) -> dict[nn.Module, Start]:
-    """Allocates and initializes the meta tensors that are not in `kept`.
-
-    Returns the start of each meta table whose `options` have no "init".
-    """
-    names = selection.embedding_names(model)
-    on_meta = [x for _, x in selection.embeddings(model) if x.weight.is_meta]
-    tables = [x for x in on_meta if x in options and "init" not in options[x]]
-    dense = [x for x in on_meta if x.weight not in kept]
-    allocates = any(x.is_meta and x not in kept for x in model.parameters())
-    found = MetaInitialization(model, on_meta if allocates else tables)
-    allocated = meta.materialize(model, kept)
-    found.initialize(allocated)
-    for parameter in allocated:
-        optimizer.state.pop(parameter, None)
-    for module in dense if is_new else ():
-        if found.starts[module].has_unseen_writes:
-            warn(
-                f"{names[module]!r} stays a dense parameter, and has lost its "
-                "initialization on the meta device. Create it on a real device"
-            )
-    return {x: found.starts[x] for x in tables}
+def _table_name(model: BoundModel, name: str, path: str, plain: str) -> str:
+    """A stored table may be named after a wrapper or a further optimizer."""
+    own = f"{model.name}.rows.{plain}"
+    for earlier in () if model.is_copy else (path, plain):
+        other = f"{name}.rows.{earlier}"
+        if other != own and find_table(model.cluster, table_name(other)):
+            return other
+    return own
 
 
-def _check_growth(
-    model: BoundModel, path: str, module: Any, start: Start
+def _check_start(
+    model: BoundModel,
+    path: str,
+    module: Any,
+    start: FirstRows,
+    resumed: str | None,
 ) -> None:
-    """Describes the rows that a meta embedding adds to its stored table."""
+    """Compares an embedding without values with the table named `resumed`.
+
+    Raises:
+        InvalidArgument: the table is new, and its initializer is unknown.
+    """
     entry = model.entries.get(f"{path}.weight".lstrip("."))
-    if not (entry and entry.placement == "table" and entry.table):
+    if resumed and entry and entry.placement == "table" and entry.table:
+        resumed = entry.table
+        grows = 0 < (entry.shape[0] or 0) < len(module.weight)
+    else:
+        grows = False
+    if not (start.is_unknown or (grows and start.initializer)):
         return
-    count, dim = entry.shape
-    if count and count < module.num_embeddings and dim == module.embedding_dim:
-        if table := find_table(model.cluster, entry.table):
-            first_rows.announce_growth(path, start, initializer_of(table))
+    table = find_table(model.cluster, table_name(resumed)) if resumed else None
+    if table and table.dim != module.weight.shape[1]:
+        table = None
+    if start.is_unknown:
+        start.check(table)
+    if table and grows:
+        start.announce_growth(table)
+
+
+def _announce(
+    start: FirstRows | None, notice: str | None, stored: Initializer
+) -> None:
+    """Describes a table that has no rows yet."""
+    if notice:
+        say(notice)
+    if start:
+        start.announce(stored)
 
 
 def _stored_dense(model: BoundModel) -> list[str]:

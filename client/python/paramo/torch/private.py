@@ -173,6 +173,7 @@ FSDP_COLLECTIVES = (
     "post_backward",
     "finalize_backward",
 )
+TRUNCATED_NORMAL = "_no_grad_trunc_normal_"  # of `nn.init`
 IN_BACKWARD = "_in_backward_optimizers"  # of a parameter
 # GradScaler calls `step` of such an optimizer even for a step that it skips.
 HANDLES_SCALING = "_step_supports_amp_scaling"

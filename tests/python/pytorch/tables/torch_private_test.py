@@ -573,3 +573,8 @@ def test_only_a_name_without_a_fallback_must_exist(monkeypatch):
     monkeypatch.setattr(private, "swap_impl", private._find("torch", "_b"))
     with pytest.raises(Exception, match="torch._b is missing"):
         private.check_names()
+
+
+def test_trunc_normal_calls_its_helper_by_name(monkeypatch):
+    monkeypatch.setattr(nn.init, private.TRUNCATED_NORMAL, lambda *x, **_: x)
+    assert nn.init.trunc_normal_("tensor", 1, 2, 3, 4) == ("tensor", 1, 2, 3, 4)

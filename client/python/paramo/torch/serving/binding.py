@@ -17,6 +17,7 @@ from paramo.torch.model.manifest import Entry
 from paramo.torch.model.parts import Parts, module_of, shape_of
 from paramo.torch.serving.source import T, View, refusal
 from paramo.torch.table import meta, selection
+from paramo.torch.table.built import released
 from paramo.torch.table.rows import Rows
 
 _HINT = "build the model as the trainer does"
@@ -121,10 +122,12 @@ class Binding:
         }
         weights = {x.weight for x in chosen.values()}
         weights |= {x.gradient.handle for x in self.rows.values()}
-        meta.materialize(self._module, weights, initialize=False)
+        meta.materialize(self._module, weights)
+        meta.allocate_built(self._module, weights)
         for key, module in chosen.items():
             name = first.tables[key].table.name
-            to_table(module, cluster=self._cluster, name=name)
+            with released(module.weight):
+                to_table(module, cluster=self._cluster, name=name)
         self._parts = Parts(self._module)
         self._convertible = {}
 

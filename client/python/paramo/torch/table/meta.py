@@ -1,4 +1,4 @@
-"""Prepares a model that was built on the meta device."""
+"""Allocates the dense tensors of a model that have no values yet."""
 
 from __future__ import annotations
 
@@ -9,15 +9,26 @@ from torch import Tensor, nn
 
 from paramo.torch import private
 from paramo.torch.messages import invalid
+from paramo.torch.table.built import BuiltTensor, record_of
 
 
-def materialize(
-    model: nn.Module, tables: Collection[Tensor], initialize: bool = True
-) -> list[Tensor]:
-    """Allocates the meta parameters that are not tables, and returns them.
+def built_tensors(model: nn.Module) -> list[BuiltTensor]:
+    tensors = *model.parameters(), *model.buffers()
+    return [x for x in tensors if isinstance(x, BuiltTensor)]
 
-    Each keeps its identity, so optimizers stay valid. As in TorchRec and FSDP,
-    the module's `reset_parameters` gives the values.
+
+def allocate_built(model: nn.Module, tables: Collection[Tensor]) -> None:
+    """Draws the values of the weights of `building` that are not tables."""
+    for tensor in built_tensors(model):
+        if tensor not in tables or record_of(tensor) is None:
+            tensor.allocate()
+
+
+def materialize(model: nn.Module, tables: Collection[Tensor]) -> list[Tensor]:
+    """Allocates the meta tensors that are not tables, and returns them.
+
+    Each keeps its identity, so optimizers stay valid. The caller loads the
+    parameters. A module with buffers calls `reset_parameters`.
 
     Raises:
         InvalidArgument: a module has no such method. The model is unchanged.
@@ -37,9 +48,7 @@ def materialize(
             "reset_parameters",
             getattr(module, "_reset_parameters", None),
         )
-        needs_values = any(
-            initialize or not isinstance(x, nn.Parameter) for x in own
-        )
+        needs_values = any(not isinstance(x, nn.Parameter) for x in own)
         if needs_values and reset is None:
             raise invalid(
                 f"{path or 'the model'} is on the meta device, is not a table, "

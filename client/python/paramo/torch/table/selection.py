@@ -13,6 +13,7 @@ from torch import Tensor, nn, optim
 from paramo.torch import private
 from paramo.torch.messages import DenseEmbeddingWarning, invalid
 from paramo.torch.table import combined, translate
+from paramo.torch.table.built import BuiltTensor, has_values
 
 # Patterns of module names as in `named_modules`, or the modules themselves.
 Tables = str | nn.Module | Iterable[str | nn.Module]
@@ -83,12 +84,17 @@ def embeddings(model: nn.Module) -> Iterator[tuple[str, Any]]:
             yield path, module
 
 
+def has_forward(module: nn.Module) -> bool:
+    """Whether an embedding's class has its own `forward`."""
+    return all(type(module).forward is not x.forward for x in _PLAIN)
+
+
 def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
     """Returns the reason why an embedding cannot be a table, if it has one."""
-    if all(type(module).forward is not x.forward for x in _PLAIN):
+    if has_forward(module):
         return f"{type(module).__name__} has its own forward"
     weight = dict(module.named_parameters(recurse=False)).get("weight")
-    if type(weight) is not nn.Parameter:
+    if type(weight) not in (nn.Parameter, BuiltTensor):
         return "its weight is not an ordinary parameter"
     if taken := [x for x in _TABLE_ATTRIBUTES if hasattr(module, x)]:
         return f"it has an attribute {taken[0]!r}, which a table needs"
@@ -188,7 +194,7 @@ def choose(
             f"{names[module]}.weight".lstrip(".") in stored_dense
         ):
             reason = "the cluster has it as a dense parameter"
-        elif reason is None and not weight.is_meta:
+        elif reason is None and has_values(weight):
             reason = _default_reason(module, optimizer, groups.get(weight))
             could_be = bool(reason) and not combined.clips(optimizer, weight)
         reasons[module] = reason

@@ -9,6 +9,7 @@ from torch import Tensor, nn
 
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table import selection
+from paramo.torch.table.built import has_values
 from paramo.torch.table.target import ModelScale
 
 _SCALE_MAX = 1000  # initial values must fit 16-bit storage
@@ -52,7 +53,7 @@ def check_rows_stay(module: Any, path: str, options: Mapping[str, Any]) -> None:
         InvalidArgument: an option would discard the module's rows.
     """
     weight = module.weight
-    if weight.is_meta or options.get("init") is not None:
+    if not has_values(weight) or options.get("init") is not None:
         return
     if _admits(options) and weight.requires_grad:
         option = "admit_after"
@@ -78,7 +79,7 @@ def choose_init(module: Any, options: dict[str, Any]) -> bool:
     ever admit them.
     """
     admits = _admits(options) and module.weight.requires_grad
-    if module.weight.is_meta:
+    if not has_values(module.weight):
         return False
     if options.get("init") is None:
         scale = _measure_scale(module.weight)
