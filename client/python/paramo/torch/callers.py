@@ -5,7 +5,7 @@ deploy/dev/checks/inspections.txt lists each use with its guide and its reason.
 
 import inspect
 import sys
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from types import FrameType
 from typing import Any
 
@@ -106,17 +106,6 @@ def scaler_in_step() -> tuple[Any, Any] | None:
 def stepping_optimizer() -> torch.optim.Optimizer | None:
     """Returns the innermost optimizer whose `step` is running."""
     return _arguments_of("torch.optim.optimizer", "wrapper").get("self")
-
-
-def running_initializer(
-    names: Container[str],
-) -> tuple[str, dict[str, Any]] | None:
-    """Returns the name and the arguments of such a function of `nn.init`."""
-    for frame in _stack():
-        name = frame.f_code.co_name
-        if name in names and frame.f_globals is vars(torch.nn.init):
-            return name, frame.f_locals
-    return None
 
 
 def _arguments_of(module: str, *functions: str) -> dict[str, Any]:

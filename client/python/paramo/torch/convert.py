@@ -23,6 +23,7 @@ from paramo.torch.optimizers.distributed import (
 )
 from paramo.torch.optimizers.external import ExternalOptimizer
 from paramo.torch.optimizers.hybrid import HybridOptimizer
+from paramo.torch.pretrained import saving
 from paramo.torch.registry import default_model_name
 from paramo.torch.run import process
 from paramo.torch.run.label import label_of
@@ -303,7 +304,7 @@ def distribute(
                 "call distribute for the optimizer that holds it",
             )
         extra = extras[module]
-        is_built = record_of(module.weight) is not None
+        record = record_of(module.weight)
         if first := starts.get(module):
             (own or optimizer).state.pop(module.weight, None)
             extra |= first.options()
@@ -318,14 +319,18 @@ def distribute(
         rows.target.on_first_rows = functools.partial(_announce, first, notice)
         if first:
             first.give_to(rows)
+        if record and record.files:
+            rows.local.start_from(record.files)
+            rows.target.is_init_inferred = extra.get("init") is None
         if starts_empty:
             rows.local.keep_only_padding()
         if own is not None:
             rows.pusher.follow(own)
-        if tables is not None or is_built:
+        if tables is not None or record:
             rows.checks.accept_rule()
     table_types.follow_dense_layers(model, unplaced)
     collection.join_calls(model)
+    saving.wrap(model)
     why = {x.weight: reason for x, reason in reasons.items() if reason}
     options["name"] = name
     with bound.offered():
@@ -364,6 +369,11 @@ def _check_start(
         grows = 0 < (entry.shape[0] or 0) < len(module.weight)
     else:
         grows = False
+    if grows and (record := record_of(module.weight)) and record.files:
+        raise invalid(
+            f"the stored table of {path!r} lacks some of the pretrained rows",
+            'pass existing="reset" to load them all',
+        )
     if not (start.is_unknown or (grows and start.initializer)):
         return
     table = find_table(model.cluster, table_name(resumed)) if resumed else None

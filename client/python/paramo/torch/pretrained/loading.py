@@ -20,12 +20,16 @@ from typing import Any, NamedTuple
 from torch import Tensor, nn
 
 from paramo.errors import InvalidArgument
-from paramo.torch.table.row_files import LOAD_WHOLE, RowFiles
+from paramo.torch.table.row_files import RowFiles
 
 _LOADER = "_load_pretrained_model"
 _DISTRIBUTED_LOADER = "_load_and_finalize_distributed_pretrained_model"
 _RELEASE_MIN = 5, 27
 _DTYPES = "F32", "F16", "BF16"
+_LOAD_WHOLE = (
+    "to load the embedding into memory, call from_pretrained outside "
+    "paramo.torch.building()"
+)
 
 
 class _Stored(NamedTuple):
@@ -105,7 +109,7 @@ class PretrainedLoads(contextlib.ExitStack):
         if not all(str(x).endswith(".safetensors") for x in paths):
             raise _refusal(
                 f"{min(tables)} can be streamed only from safetensors files",
-                f"convert the checkpoint; {LOAD_WHOLE}",
+                f"convert the checkpoint; {_LOAD_WHOLE}",
             )
         with contextlib.ExitStack() as opened:
             stored = _open(paths, opened)
@@ -178,7 +182,7 @@ def _sources(
                 raise _refusal(
                     f"Transformers computes {key} from {name}, and does not "
                     "merely join consecutive rows",
-                    LOAD_WHOLE,
+                    _LOAD_WHOLE,
                 )
     return list(found.items())
 
@@ -230,7 +234,7 @@ def _check_release() -> None:
     if tuple(map(int, release.split(".")[:2])) < _RELEASE_MIN:
         raise _refusal(
             f"Transformers {release} cannot leave an embedding in its files",
-            "upgrade to {}.{} or later; {}".format(*_RELEASE_MIN, LOAD_WHOLE),
+            "upgrade to {}.{} or later; {}".format(*_RELEASE_MIN, _LOAD_WHOLE),
         )
 
 

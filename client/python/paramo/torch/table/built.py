@@ -173,11 +173,14 @@ class BuiltRows(Source):
             self.known.put(missing, self._sample(len(missing)))
 
     def allocate(self) -> None:
-        """Draws all rows.
+        """Draws all rows, or reads them from their files.
 
         Raises:
             InvalidArgument: their distribution is unknown.
         """
+        if self.files is not None and not self.is_table:
+            self.values = self.files.read(self.dtype).to(self.device)
+            self.files = None
         if self.values is None:
             self._check_current()
             keys = self.known.keys()

@@ -3,21 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
-from typing import Any
+import importlib
 
+import torch
 from torch import Tensor
 
 from paramo import _core
 from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.table import Table
-from paramo.torch.messages import invalid
-
-LOAD_WHOLE = (
-    "to load the embedding into memory, call from_pretrained outside "
-    "paramo.torch.building()"
-)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -32,31 +26,17 @@ class RowFiles:
     parts: tuple[tuple[str, str], ...]
     shape: tuple[int, int]
 
-    def check(
-        self,
-        path: str,
-        weight: Tensor,
-        reason: str | None,
-        options: Mapping[str, Any],
-    ) -> None:
-        """Raises InvalidArgument unless the embedding would get all its rows.
-
-        Args:
-            reason: why the embedding stays a dense parameter, if it does.
-            options: those of its table.
-        """
-        subject = f"the pretrained embedding {path!r}"
-        if reason:
-            raise invalid(
-                f"{subject} cannot be a table, because {reason}", LOAD_WHOLE
-            )
-        if weight.shape != self.shape:
-            raise invalid(f"{subject} was resized", LOAD_WHOLE)
-        if 0 < (options.get("max_rows") or 0) < len(weight):
-            raise invalid(
-                f"max_rows would discard rows of {subject}",
-                "leave out max_rows",
-            )
+    def read(self, dtype: torch.dtype) -> Tensor:
+        """Returns all rows, for an embedding that stays a dense parameter."""
+        safetensors = importlib.import_module("safetensors")
+        values = torch.empty(self.shape, dtype=dtype, device="cpu")
+        first = 0
+        for path, name in self.parts:
+            with safetensors.safe_open(path, "pt", backend="pread") as file:
+                part = file.get_tensor(name)
+            values[first : first + len(part)] = part
+            first += len(part)
+        return values
 
     def load(self, cluster: Cluster, table: Table) -> None:
         """Streams the rows into `table`, and then drops the table's mark."""

@@ -9,7 +9,7 @@ from torch import Tensor, nn
 
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table import selection
-from paramo.torch.table.built import has_values
+from paramo.torch.table.built import has_values, record_of
 from paramo.torch.table.target import ModelScale
 
 _SCALE_MAX = 1000  # initial values must fit 16-bit storage
@@ -53,11 +53,17 @@ def check_rows_stay(module: Any, path: str, options: Mapping[str, Any]) -> None:
         InvalidArgument: an option would discard the module's rows.
     """
     weight = module.weight
+    lacks_room = 0 < (options.get("max_rows") or 0) < len(weight)
+    if lacks_room and (record := record_of(weight)) and record.files:
+        raise invalid(
+            f"max_rows would discard pretrained rows of {path}",
+            "leave out max_rows",
+        )
     if not has_values(weight) or options.get("init") is not None:
         return
     if _admits(options) and weight.requires_grad:
         option = "admit_after"
-    elif 0 < (options.get("max_rows") or 0) < len(weight):
+    elif lacks_room:
         option = "max_rows"
     else:
         return
