@@ -10,6 +10,7 @@ from counting_device import DEVICE, counting, needs_counts  # noqa: E402
 from support.lookup_models import (  # noqa: E402
     Tables,
     batches,
+    count_waits,
     train,
     train_repeated,
     weights_of,
@@ -72,6 +73,21 @@ def test_copies_and_waits_do_not_grow_with_tables(client, name, loop):
         return counts
 
     assert count(1) == count(2)
+
+
+def test_lookups_are_recorded_on_the_device(client, name):
+    plain, model = Tables(), Tables().to(DEVICE)
+    expected = train(plain, sgd(plain), batches(4)), weights_of(plain)
+    waits, totals = count_waits(client), []
+    with remote.distribute(model, sgd(model), client, name=name) as optimizer:
+        data = optimizer.prefetch(
+            batches(4), lookups=lambda ids: model(ids.to(DEVICE))
+        )
+        losses = train(
+            model, optimizer, data, 1, lambda _: totals.append(waits())
+        )
+        torch.testing.assert_close((losses, weights_of(model)), expected)
+    assert totals[-1] - totals[0] == 3
 
 
 @pytest.mark.parametrize("uses_all", [False, True])
