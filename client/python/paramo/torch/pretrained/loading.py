@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from torch import Tensor, nn
 
 from paramo.errors import InvalidArgument
+from paramo.torch.messages import warn
 from paramo.torch.table.row_files import RowFiles
 
 _LOADER = "_load_pretrained_model"
@@ -56,15 +57,22 @@ class PretrainedLoads(contextlib.ExitStack):
         """Call this for each unallocated weight. `from_pretrained` builds its
         model before it reads the checkpoint, so that is early enough."""
         package = sys.modules.get("transformers.modeling_utils")
-        if package and not self._is_watching:
-            self._is_watching = True
-            self._wrap(package.PreTrainedModel, _LOADER, self._load)
-            self._wrap(package.PreTrainedModel, _DISTRIBUTED_LOADER, _refuse)
+        if package is None or self._is_watching:
+            return
+        self._is_watching = True
+        if not hasattr(package.PreTrainedModel, _LOADER):
+            warn(
+                "with this release of Transformers, from_pretrained loads "
+                "large embeddings into memory; upgrade Paramo"
+            )
+        for base in package.PreTrainedModel.__mro__:
+            if _LOADER in vars(base):
+                self._wrap(base, _LOADER, self._load)
+            if _DISTRIBUTED_LOADER in vars(base):
+                self._wrap(base, _DISTRIBUTED_LOADER, _refuse)
 
     def _wrap(self, base: type, name: str, load: Callable[..., Any]) -> None:
         """Both loaders take the model as their first argument."""
-        if not hasattr(base, name):
-            return
         plain = getattr(base, name)
 
         @functools.wraps(plain)
