@@ -200,6 +200,9 @@ def test_a_day_needs_a_store_that_trainers_may_write():
     day = "worker.job.job=clicks,worker.job.release.store=s3://b/models"
     assert "set snapshots.url or snapshots.claim" in render(day).stderr
     assert rendered(f"{day},coordinator.flags.snapshot-locations=s3://b", "Job")
+    assert rendered(f"{day},snapshots.url=s3://b/", "Job")
+    for other in "snapshots.claim=store", "snapshots.url=s3://b/model":
+        assert "may write only to" in render(f"{day},{other}").stderr
 
 
 def test_the_example_cache_gets_a_volume():

@@ -27,6 +27,12 @@ upgrade.yaml those about changes. */}}
 {{- if and .tls.enabled (.worker.job).release (not (or .snapshots.url .snapshots.claim (get (.coordinator.flags | default dict) "snapshot-locations"))) }}
   {{- fail "worker.job.release needs a store that trainers may write: set snapshots.url or snapshots.claim, and release.store to that store" }}
 {{- end }}
+{{- $allowed := include "paramo.snapshotStore" $ | trimSuffix "/" }}
+{{- if and $allowed (.worker.job).release (not (get (.coordinator.flags | default dict) "snapshot-locations")) }}
+  {{- if not (hasPrefix (print $allowed "/") (print .worker.job.release.store "/")) }}
+    {{- fail (printf "the cluster may write only to %s; set worker.job.release.store to that store" $allowed) }}
+  {{- end }}
+{{- end }}
 {{- if and .tls.enabled (eq .tls.source "cert-manager") (eq (empty .tls.issuerRef.name) (empty .tls.createIssuer)) }}
   {{- fail "tls.source cert-manager needs tls.issuerRef.name or tls.createIssuer, but not both" }}
 {{- end }}
