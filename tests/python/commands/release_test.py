@@ -374,6 +374,16 @@ def test_a_wrong_store_or_alias_replaces_no_model(name):
     assert (predict("new.csv", "--model", name) == before).all()
 
 
+def test_a_time_that_is_a_plain_number_is_refused(name):
+    rows = "".join(f"{i % 2},{1_700_000_000 + 60 * i}\n" for i in range(1000))
+    Path("today.csv").write_text("y,time\n" + rows)
+    data = {"format": "csv", "file": "today.csv", "label": "y"}
+    write_job(name, data=data | {"numeric": "time"})
+    assert "`time` may be a time since 1970" in day(status=1)
+    write_job(name, data=data | {"numeric": "time", "scaling": "standard"})
+    day()
+
+
 @pytest.mark.parametrize(
     ("keys", "flags", "text"),
     [

@@ -41,6 +41,7 @@ class Nodes:
         self.api, self.network = api, network
         self.images = {"paramo": Files(rootfs)}  # by repository
         self.pods = {}  # by UID, including deleted ones
+        self.expected_exits = {}  # of failing containers, by namespace
         self._records = {}
         self._scheduled = api.watch("pods?fieldSelector=spec.nodeName!=")
 
@@ -137,7 +138,8 @@ class Pod:
             assert not self._started or self.probe("liveness"), self.name
             self._report("Running", self._started and not self._pending
                          and self._is_ready())
-        elif code and self._is_hook:
+        elif code and (self._is_hook or code in
+                       self._nodes.expected_exits.get(self.namespace, ())):
             self._report("Failed")
         else:
             assert (code, self.spec["restartPolicy"]) == (0, "Never"), self.name

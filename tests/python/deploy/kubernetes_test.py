@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -16,6 +17,7 @@ from pathlib import Path
 import pytest
 import yaml
 from support.dockerfile import Image
+from support.fault_points import FaultPoints
 from kubernetes_control_plane import ETCD, ControlPlane, inside
 from kubernetes_node import Files, Nodes
 from support.preloaded_guest import guest_torch_python
@@ -414,6 +416,51 @@ def test_sharded_replicas_serve_through_a_rolling_restart(release):
     assert "has model shop in 2 shards" in refusal.stderr
     release.apply(serving={"shop": {"copies": 0}})
     assert len(release.items("apps", "statefulsets")) == 2
+
+
+def test_a_day_survives_a_kill_and_a_refused_day_is_not_retried(release):
+    def await_end():
+        """Returns the condition with which the Job ends."""
+        def ends():
+            [job] = release.items("batch", "jobs")
+            return [x for x in job["status"].get("conditions", [])
+                    if x["type"] in ("Complete", "Failed")]
+        return release.run_until(ends)[0]
+
+    def rows(period):
+        return "".join(f"{i % period == 0:d} {1 + i % 20}:1\n"
+                       for i in range(1024))
+
+    release.nodes.expected_exits[release.namespace] = (-signal.SIGKILL, 4)
+    release.create("configmaps", "days",
+                   data={"good": rows(2), "few-clicks": rows(50)})
+    release.create("persistentvolumeclaims", "store", spec={
+        "accessModes": ["ReadWriteMany"],
+        "resources": {"requests": {"storage": "1Gi"}}})
+    release.upgrade(**ONE_SERVER,
+                    snapshots={"claim": "store", "every": "never"})
+    faults = FaultPoints(release.pods("admin")[0].volumes["snapshots"] / "held")
+    with faults.hold("worker.push.before", allowed=9) as hold:
+        (faults.directory / "worker.push.before").chmod(0o666)
+        release.apply(worker=DATA | {
+            "job": JOB | {"release": {"store": "/snapshots"},
+                          "data": JOB["data"] | {"file": "/data/good"}},
+            "volumes": [{"name": "data", "configMap": {"name": "days"}}],
+            "env": [{"name": "PARAMO_FAULT_DIR", "value": "/snapshots/held"}]})
+        release.run_until(lambda: hold.held)
+        hold.kill()
+        release.run_until(lambda: len(release.pods("worker")) == 3)
+    assert await_end()["type"] == "Complete"
+    [run] = release.paramo("history clicks")
+    [version] = release.paramo("model versions clicks")
+    assert version["aliases"] == ["production"]
+    assert run["examples"] == 5 * version["metrics"]["train_examples"]
+
+    release.apply(worker={"job": {"data": {"file": "/data/few-clicks"}}})
+    assert "exit code 4" in await_end()["message"]
+    assert "share of positives" in str(release.paramo("history clicks"))
+    versions = release.paramo("model versions clicks")
+    assert [x["aliases"] for x in versions] == [["production"], []]
 
 
 @pytest.fixture
