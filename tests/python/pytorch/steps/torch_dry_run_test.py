@@ -5,6 +5,8 @@ import random
 
 import numpy as np
 import pytest
+from support.jobs import cli
+from support.waiting import wait_until
 
 import paramo
 
@@ -273,3 +275,24 @@ def test_a_collection_records_its_features(client, name):
             optimizer.step()
             totals.append(waits())
     assert np.diff(totals).tolist() == [1] * (STEPS - 1)
+
+
+def test_a_stop_waits_for_the_real_forward_pass(client, address, name):
+    model, data = Hashed(), [{"ids": ids} for ids in IDS]
+    plain = torch.optim.SGD(model.parameters(), 0.1)
+    scheduler = torch.optim.lr_scheduler.StepLR(plain, 1)
+    optimizer = remote.distribute(
+        model, plain, client, name=name, dense="allreduce", scheduler=scheduler
+    )
+    job, begun = optimizer._paramo_run.job, 0
+    with pytest.raises(remote.RunStopped), optimizer:
+        for batch in optimizer.prefetch(data, lookups=model):
+            begun += 1
+            model(batch).backward()
+            optimizer.step()
+            scheduler.step()
+            if begun == 2:
+                wait_until(lambda: job.phase == "running")
+                cli(address, "job", "stop", job.name)
+                wait_until(lambda: job.phase == "stopped")
+    assert begun == optimizer.steps + 1

@@ -20,6 +20,7 @@ from paramo.torch.messages import say
 from paramo.torch.open_runs import Reason
 from paramo.torch.run import preemption
 from paramo.torch.run.stop_request import Cause, RunStopped
+from paramo.torch.step.dry_run import running
 
 if TYPE_CHECKING:
     from paramo.torch.run.run import Run
@@ -155,6 +156,8 @@ def _stop_at_next_forward(run: Run[Any]) -> None:
     assert model is not None
 
     def stop_now(*_: Any) -> None:
+        if running.recorder:  # it would end the save at its first tensor
+            return
         # A rank may evaluate alone, while its peers wait at a barrier. It may
         # also evaluate an average of the weights, which must not be saved.
         if request.cause and (
