@@ -3,7 +3,7 @@ paramo_library(client/model COLD
     snapshots.cc table_batch.cc load_version.cc publish_version.cc saved_model.cc
     sharing.cc surroundings.cc version_store.cc versions.cc
     copy_version.cc manifest_writer.cc finite_check.cc saved_records.cc version_shapes.cc
-    json_fields.cc old_layout.cc old_model.cc publish_checks.cc
+    json_fields.cc old_layout.cc old_model.cc publish_checks.cc row_limits.cc
   DEPS paramo::client_snapshot
   PRIVATE_DEPS paramo::client_records paramo::common_hash paramo::common_versions
     paramo::common_codec paramo::common_text paramo::proto

@@ -9,6 +9,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/strings/strip.h"
+#include "client/model/row_limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/model/joined_rows.h"
@@ -152,6 +153,45 @@ absl::Status CheckNoTableLost(Cluster& cluster, const JobFile& job,
       StartOverCommands(cluster, job)));
 }
 
+// The deleted rows would not return, and the gate would miss the damage,
+// because a run measures its starting loss under its own limits.
+absl::Status CheckLimitsKeepMostRows(Cluster& cluster, const Table& table,
+                                     const TableChanges& wanted) {
+  const TableSpec& spec = table.info().spec;
+  const model::RowLimits limits =
+      model::RowLimits{wanted.expire_after_seconds.value_or(0),
+                       wanted.max_rows.value_or(0)}
+          .TighterThan({spec.expire_after_seconds, spec.max_rows});
+  if (limits.is_unlimited()) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const model::LimitEffect effect,
+                          model::EstimateLimitEffect(cluster, table, limits));
+  if (!effect.deletes_most()) return absl::OkStatus();
+  std::string command = "paramo table alter " + spec.name;
+  if (limits.max_rows > 0)
+    absl::StrAppend(&command, " --max-rows ", limits.max_rows);
+  if (limits.expire_after_seconds > 0) {
+    absl::StrAppend(&command, " --expire-after ", limits.expire_after_seconds,
+                    "s");
+  }
+  return absl::InvalidArgumentError(absl::StrCat(
+      "the limits under `tables` would remove about ", effect.deleted,
+      " of the ", effect.rows, " rows of table ", spec.name,
+      " for good; loosen them, or first run `", command, " --yes`"));
+}
+
+absl::Status CheckRowLimits(Cluster& cluster, const JobFile& job) {
+  for (size_t t = 0; const auto& stored : job.feature_model.StoredTables()) {
+    const TableSpec spec = TableSpecOf(job, stored, t++);
+    if (stored.dense) continue;
+    const Result<Table> table = cluster.OpenTable(spec.name);
+    if (table.status().code() == Code::kNotFound) continue;
+    PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+    PARAMO_RETURN_IF_ERROR(
+        CheckLimitsKeepMostRows(cluster, *table, job.row_limits));
+  }
+  return absl::OkStatus();
+}
+
 }  // namespace
 
 // A worker that died may have trained before its first report.
@@ -201,7 +241,9 @@ absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
     }
     PARAMO_RETURN_IF_ERROR(FromClient(status));
   }
-  if (!lacks_table || work.start_fingerprint != 0) return absl::OkStatus();
+  if (work.start_fingerprint != 0) return absl::OkStatus();
+  if (job.classifier()) PARAMO_RETURN_IF_ERROR(CheckRowLimits(cluster, job));
+  if (!lacks_table) return absl::OkStatus();
   return CheckNoTableLost(cluster, job, specs);
 }
 

@@ -1,86 +1,35 @@
 #include "client/cli/commands/limit_effect.h"
 
-#include <algorithm>
-#include <span>
-#include <vector>
-
+#include "client/cli/cluster_control.h"
 #include "client/cli/commands/table_rows.h"
-#include "client/core/core.h"
-#include "client/core/key_lister.h"
-#include "client/snapshot/cluster_date.h"
-#include "common/base/random.h"
 #include "common/base/status.h"
 
 namespace paramo::cli {
-namespace {
 
-// Half as many keys still estimate a share with a standard error of 1.1%.
-constexpr size_t kSampledKeysMax = 4096;
-
-// A uniform sample of the keys that it is given.
-class KeySample {
- public:
-  void Add(uint64_t key) {
-    if (Excludes(key)) return;
-    keys_.push_back(key);
-    if (keys_.size() <= kSampledKeysMax) return;
-    hash_max_ /= 2;
-    std::erase_if(keys_, [&](uint64_t one) { return Excludes(one); });
-  }
-
-  const std::vector<uint64_t>& keys() const { return keys_; }
-
- private:
-  bool Excludes(uint64_t key) const { return Mix64(key) > hash_max_; }
-
-  uint64_t hash_max_ = UINT64_MAX;
-  std::vector<uint64_t> keys_;
-};
-
-absl::StatusOr<uint64_t> CountExpiredRows(Cluster& cluster, const Table& table,
-                                          std::span<const uint64_t> keys,
-                                          uint32_t expire_after_seconds) {
-  PARAMO_ASSIGN_OR_RETURN(const Date now, client::FetchClusterDate(cluster));
-  const int64_t expired_until =
-      absl::ToUnixSeconds(now.time) - expire_after_seconds;
-  const size_t batch = std::max<size_t>(kPullFloats / table.dim(), 1);
-  uint64_t expired = 0;
-  for (size_t at = 0; at < keys.size(); at += batch) {
-    const auto rows =
-        table.Read(keys.subspan(at, std::min(batch, keys.size() - at)));
-    PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
-    for (const RowCounters& row : rows->counters) {
-      if (row.count > 0 && row.last_use <= expired_until) ++expired;
-    }
-  }
-  return expired;
-}
-
-}  // namespace
-
-absl::StatusOr<LimitEffect> EstimateLimitEffect(Cluster& cluster,
-                                                const Table& table,
-                                                const NewRowLimits& limits) {
-  LimitEffect effect;
-  KeySample sample;
-  client::KeyLister lister(cluster.core(), table, {.action = "list keys"});
-  while (!lister.done()) {
-    std::vector<uint64_t> keys;
-    PARAMO_RETURN_IF_ERROR(FromClient(lister.Next(keys)));
-    effect.rows += keys.size();
-    for (const uint64_t key : keys) sample.Add(key);
-  }
-  if (limits.max_rows > 0 && effect.rows > limits.max_rows) {
-    effect.deleted = effect.rows - limits.max_rows;
-  }
-  if (limits.expire_after_seconds == 0 || sample.keys().empty()) return effect;
-  PARAMO_ASSIGN_OR_RETURN(const uint64_t expired,
-                          CountExpiredRows(cluster, table, sample.keys(),
-                                           limits.expire_after_seconds));
-  // Both limits delete the oldest rows.
-  effect.deleted = std::max<uint64_t>(
-      effect.deleted, effect.rows * expired / sample.keys().size());
-  return effect;
+absl::StatusOr<model::LimitEffect> EstimateAlteration(
+    const ClusterFlags& flags, const v1::AlterTableRequest& request) {
+  const model::RowLimits wanted = {request.expire_after_seconds(),
+                                   request.max_rows()};
+  if (wanted.is_unlimited()) return model::LimitEffect();
+  ClusterControl control(flags);
+  PARAMO_ASSIGN_OR_RETURN(const auto described,
+                          control.DescribeTable(request.name(), flags.timeout));
+  const v1::TableSpec& old = described->spec();
+  const model::RowLimits limits =
+      wanted.TighterThan({old.expire_after_seconds(), old.max_rows()});
+  // The coordinator refuses to limit a tensor.
+  if (limits.is_unlimited() || old.has_tensor()) return model::LimitEffect();
+  const auto estimate = [&]() -> absl::StatusOr<model::LimitEffect> {
+    PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTo(flags));
+    PARAMO_ASSIGN_OR_RETURN(const Table table,
+                            OpenSparseTable(*cluster, request.name()));
+    return model::EstimateLimitEffect(*cluster, table, limits);
+  };
+  const absl::StatusOr<model::LimitEffect> effect = estimate();
+  PARAMO_RETURN_IF_ERROR(Annotate(
+      effect.status(),
+      "could not count the rows that this removes; --yes skips the count"));
+  return *effect;
 }
 
 }  // namespace paramo::cli

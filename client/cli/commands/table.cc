@@ -63,40 +63,6 @@ struct RowLimitFlags {
   }
 };
 
-// Returns no effect for limits that the table has already, or that are looser.
-absl::StatusOr<LimitEffect> EstimateAlteration(
-    const ClusterFlags& flags, const v1::AlterTableRequest& request) {
-  NewRowLimits limits = {request.expire_after_seconds(), request.max_rows()};
-  const auto is_unlimited = [&] {
-    return limits.expire_after_seconds == 0 && limits.max_rows == 0;
-  };
-  if (is_unlimited()) return LimitEffect();
-  ClusterControl control(flags);
-  PARAMO_ASSIGN_OR_RETURN(const auto described,
-                          control.DescribeTable(request.name(), flags.timeout));
-  const v1::TableSpec& old = described->spec();
-  if (old.expire_after_seconds() > 0 &&
-      old.expire_after_seconds() <= limits.expire_after_seconds) {
-    limits.expire_after_seconds = 0;
-  }
-  if (old.max_rows() > 0 && old.max_rows() <= limits.max_rows) {
-    limits.max_rows = 0;
-  }
-  // The coordinator refuses to limit a tensor.
-  if (is_unlimited() || old.has_tensor()) return LimitEffect();
-  const auto estimate = [&]() -> absl::StatusOr<LimitEffect> {
-    PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTo(flags));
-    PARAMO_ASSIGN_OR_RETURN(const Table table,
-                            OpenSparseTable(*cluster, request.name()));
-    return EstimateLimitEffect(*cluster, table, limits);
-  };
-  const absl::StatusOr<LimitEffect> effect = estimate();
-  PARAMO_RETURN_IF_ERROR(Annotate(
-      effect.status(),
-      "could not count the rows that this removes; --yes skips the count"));
-  return *effect;
-}
-
 }  // namespace
 
 int RunTableCreate(const Args& args) {
@@ -291,7 +257,7 @@ int RunTableAlter(const Args& args) {
   if (!yes) {
     const auto effect = EstimateAlteration(flags, request);
     if (!effect.ok()) return Fail(effect.status());
-    if (effect->deleted > effect->rows / 2) {
+    if (effect->deletes_most()) {
       Fail(absl::InvalidArgumentError(absl::StrCat(
           "this removes about ", effect->deleted, " of the table's ",
           effect->rows, " rows for good; repeat it with --yes")));

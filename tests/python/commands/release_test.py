@@ -374,6 +374,23 @@ def test_a_wrong_store_or_alias_replaces_no_model(name):
     assert (predict("new.csv", "--model", name) == before).all()
 
 
+def test_a_limit_that_deletes_most_rows_needs_consent(local, name):
+    before = scores_after(name, 1)
+    write_day(2)
+    write_job(name, tables={"max_rows": 16})
+    command = f"table alter {name}.weight --max-rows 16 --yes"
+    assert command in day(status=1)
+    assert (predict("new.csv", "--model", name) == before).all()
+    write_job(name, tables={"max_rows": 1000, "expire_after": "1h"})
+    day()
+    write_day(3)
+    write_job(name, tables={"max_rows": 16})
+    assert command in day(status=1)
+    cli(local, *command.split())
+    with worker() as process:  # the gate may still refuse the smaller model
+        assert "published version 3" in process.communicate(timeout=TIMEOUT)[1]
+
+
 def test_a_time_that_is_a_plain_number_is_refused(name):
     rows = "".join(f"{i % 2},{1_700_000_000 + 60 * i}\n" for i in range(1000))
     Path("today.csv").write_text("y,time\n" + rows)
