@@ -112,9 +112,10 @@ absl::StatusOr<ErasureScope> FindColumnScope(
   PARAMO_ASSIGN_OR_RETURN(const auto schema,
                           FetchBuiltInSchema(cluster, prefix));
   if (!schema) {
-    return absl::InvalidArgumentError(
-        absl::StrCat("--column needs a logistic or deepfm model, and ",
-                     Printable(prefix), " is not one"));
+    return absl::InvalidArgumentError(absl::StrCat(
+        "the cluster has no logistic or deepfm model named ", Printable(prefix),
+        ", which --column needs; if the model was deleted and has versions, "
+        "run `paramo model resume` first, and then erase the key"));
   }
   ErasureScope scope;
   PARAMO_ASSIGN_OR_RETURN(scope.keys, ComputeValueKeys(*schema, arguments));

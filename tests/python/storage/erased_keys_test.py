@@ -157,7 +157,7 @@ def test_a_built_in_model_is_erased_by_value(
         ([name, "--column=usr", "--key=43"], "it has user"),
         ([name, "--column=user", "--key", "43,44"], "a comma"),
         ([name, "--column=user"], "add --key"),
-        (["nobody", "--column=user", "--key=43"], "is not one"),
+        (["nobody", "--column=user", "--key=43"], "has no logistic"),
     ]:
         assert message in cli_error(nodes, "table", "erase", *arguments)
     assert tables_with_user() == tables
