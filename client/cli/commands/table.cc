@@ -88,8 +88,8 @@ int RunTableCreate(const Args& args) {
       .FlagOnly();
   config
       .Text("init", table.init,
-            "constant|uniform|normal:A, uniform:LOW,HIGH, xavier:I,O, "
-            "truncated-normal:MEAN,STD,LOW,HIGH")
+            "constant|uniform|normal:A, uniform:LO,HI, xavier:I,O, "
+            "truncated-normal:MEAN,STD,LO,HI")
       .Unit("KIND")
       .FlagOnly();
   config

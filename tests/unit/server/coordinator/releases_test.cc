@@ -75,8 +75,7 @@ TEST_F(ServerReleaseTest, AStoredServerOfTheLastReleaseStaysUp) {
 TEST_F(ServerReleaseTest, InitializersWithBoundsWaitForTheLastOldServer) {
   ASSERT_TRUE(Register(kBuild).ok());
   RestartWithStoredBuild("paramo 0.10.0");
-  v1::CreateTableReply reply;
-  EXPECT_TRUE(Do(&Core::CreateTable, Table("plain"), &reply).ok());
+  EXPECT_TRUE(CheckServersKnowInitializers(*published_, Table("plain")).ok());
   v1::CreateTableRequest alone = Table("bounded");
   v1::Initializer& range = *alone.mutable_spec()->mutable_initializer();
   range.set_kind(v1::Initializer::UNIFORM_RANGE);
@@ -84,13 +83,15 @@ TEST_F(ServerReleaseTest, InitializersWithBoundsWaitForTheLastOldServer) {
   v1::CreateTableRequest among_others = Table("other");
   *among_others.add_further_specs() = alone.spec();
   for (const v1::CreateTableRequest& request : {alone, among_others}) {
+    v1::CreateTableReply reply;
     const absl::Status status = Do(&Core::CreateTable, request, &reply);
     EXPECT_CODE(kFailedPrecondition, status);
     EXPECT_THAT(std::string(status.message()),
                 HasSubstr("server 1 has release 0.10.0"));
   }
-  ASSERT_TRUE(Register(kBuild, /*id=*/1).ok());
-  EXPECT_TRUE(Do(&Core::CreateTable, alone, &reply).ok());
+  EXPECT_EQ(published_->tables_size(), 0);
+  RestartWithStoredBuild(kBuild);
+  EXPECT_TRUE(CheckServersKnowInitializers(*published_, alone).ok());
 }
 
 TEST(CheckServerReleases, NamesAnotherOldServerThatIsUp) {
