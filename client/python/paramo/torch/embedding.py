@@ -41,6 +41,7 @@ class _SingleTable(TableModule):
     max_norm: float | None
     _output_dtype: torch.dtype | None = None  # by default, the weight's
     _defers = False  # the pull, until an output is used
+    _had_values = False  # it was made from a weight in this process's memory
 
     def __init__(
         self,
@@ -113,6 +114,7 @@ class _SingleTable(TableModule):
                 _weight.detach().cpu().float(),
             )
             rows.local.note_write(*rows.local.staged)
+            self._had_values = True
         self.register_parameter("weight", rows.gradient.handle)
         self.requires_grad_(not _freeze)
         self.to(device=device, dtype=dtype)
@@ -196,8 +198,8 @@ class _SingleTable(TableModule):
         """
         rows = self._rows
         init = rows.target.given_init
-        is_plain = rows.local.is_whole and rows.gradient.handle.source.fits()
-        if init or not is_plain:
+        is_plain = self._had_values and rows.gradient.handle.source.fits()
+        if init or not is_plain or rows.checks.has_outside_keys:
             rows.reset(init or Normal(1), zeroes_padding=True)
         elif admit_reset(rows):  # PyTorch's generator draws the values
             super().reset_parameters()  # type: ignore[misc]

@@ -235,6 +235,9 @@ def test_a_loss_is_reported_until_it_is_acknowledged(tmp_path):
                 optimizer.publish(tmp_path / "versions", force=True).result()
         text = f"table {name}.rows.0 may have lost"
         has_warned = any(text in str(x.message) for x in seen[:at_start])
+        if has_warned:  # a new table would hide the loss
+            with pytest.raises(paramo.FailedPrecondition, match="data loss"):
+                model[0]._rows.reset(paramo.Zeros())
         return [has_warned, text in str(refusal)]
 
     def check(run, expected):

@@ -2,7 +2,6 @@
 
 import copy
 import io
-import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -291,7 +290,7 @@ def test_a_huge_table_is_used_by_rows_or_refuses(client, name):
         assert weight[last].add(1).abs().max() <= 0.0101
         with pytest.raises(IndexError, match=f"index {HUGE} is out"):
             weight[last + 1]
-        for use in (torch.sum, nn.init.normal_, list, saved):
+        for use in (torch.sum, torch.Tensor.neg_, list, saved):
             with pytest.raises(paramo.InvalidArgument, match="module.topk"):
                 use(weight)
         with pytest.raises(paramo.InvalidArgument, match="gradient at once"):
@@ -319,7 +318,8 @@ def test_the_indexed_rows_of_a_huge_table_train(address, name, dense):
         return module.weight.detach()[keys].clone()
 
     keys = torch.tensor([0, 1, 2, 3, 4, -1])
-    module = nn.Embedding(HUGE, 2, device="meta")
+    with remote.building():
+        module = nn.Embedding(HUGE, 2)
     adagrad = optim.Adagrad(module.parameters(), 0.1)
     with (
         paramo.connect(address) as client,
@@ -362,27 +362,6 @@ def test_a_use_that_cannot_be_exact_warns(client, name):
         module(IDS).sum().backward()
         with pytest.warns(remote.DifferenceWarning, match="row per used key"):
             module.weight.grad.mean()
-
-
-@pytest.mark.parametrize("count", [None, 2, HUGE])
-def test_a_reset_that_misses_rows_names_one_that_works(client, name, count):
-    module = remote.Embedding(count, 2, cluster=client, name=name)
-    plain = optim.Adagrad(module.parameters(), 1)
-    with wrap(module, plain, client, name) as optimizer:
-        module.reset_parameters()  # no row has changed yet
-        with torch.no_grad():
-            first = module(IDS).clone()
-        for _ in range(2):
-            optimizer.zero_grad()
-            module(IDS).sum().backward()
-            optimizer.step()
-            with pytest.raises(paramo.InvalidArgument) as refusal:
-                module.reset_parameters()
-            with torch.no_grad():
-                assert (module(IDS) < first - 0.5).all()
-                call = re.search(r"load_state_dict\(.*\)", refusal.value.hint)
-                eval(f"module.{call[0]}")
-                close(module(IDS), first)
 
 
 def test_a_gradient_that_cannot_reach_hashed_rows_is_refused(client, name):
