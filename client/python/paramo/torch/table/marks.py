@@ -77,14 +77,18 @@ class Marks:
 @contextlib.contextmanager
 def uploading(cluster: Cluster, tables: Collection[Table]) -> Iterator[None]:
     """Marks the tables until the block has ended without an error."""
+    mark_uploads(cluster, tables)
+    yield
+    if tables:
+        Link(cluster).drop_tables(mark_name(x.name) for x in tables)
+
+
+def mark_uploads(cluster: Cluster, tables: Collection[Table]) -> None:
     seeds = {
         mark_name(x.name): _upload_seed(x._core.info["id"]) for x in tables
     }
     if seeds:
         _create(cluster, seeds)
-    yield
-    if seeds:
-        Link(cluster).drop_tables(seeds)
 
 
 class Load:

@@ -23,7 +23,7 @@ from paramo.torch.table import translate, upload
 from paramo.torch.table.checks import RowChecks
 from paramo.torch.table.gradient import RowGradient, Sparse
 from paramo.torch.table.local_rows import LocalRows
-from paramo.torch.table.marks import Marks, WriteCheck
+from paramo.torch.table.marks import Marks, WriteCheck, mark_uploads
 from paramo.torch.table.pusher import Pusher
 from paramo.torch.table.reset import TableReset, admit_reset
 from paramo.torch.table.role import OWN_TABLE, Origin, Role
@@ -329,6 +329,8 @@ class Rows:
                     self._add_missing(table, *staged, edits)
             elif self.local.files:
                 self.local.files.load(self.cluster, table)
+                # The import drops the mark, but other tables may yet fail.
+                mark_uploads(self.cluster, [table])
             elif staged is not None:
                 keys, values = staged
                 if moments and not has_moments and len(keys) != self.count:
