@@ -125,7 +125,7 @@ def test_accelerate_prepares_the_optimizer(client, name, monkeypatch):
 
 
 @pytest.mark.filterwarnings("ignore", "error::paramo.torch.DifferenceWarning")
-def test_transformers_trains_and_fails_only_when_it_saves(
+def test_transformers_trains_and_saves_the_model(
     client, name, tmp_path, monkeypatch
 ):
     pytest.importorskip("torch", minversion="2.7")
@@ -147,8 +147,9 @@ def test_transformers_trains_and_fails_only_when_it_saves(
         )
         trainer.train()
         assert run.steps == 2
-        with refused():
-            trainer.save_model()
+        trainer.save_model()
+        saved = type(model).from_pretrained(tmp_path).get_input_embeddings()
+        assert saved.weight.equal(model.get_input_embeddings()(torch.arange(9)))
 
 
 def test_with_snapshots_the_state_restores_the_table(start, tmp_path):
