@@ -21,6 +21,7 @@ from paramo.torch.table.weight import (
     TableWeight,
 )
 from paramo.torch.table.weight_writes import Result
+from paramo.torch.tensor import partial
 from paramo.torch.tensor.sparse_rows import constant_like
 from paramo.torch.tensor.virtual import (
     Virtual,
@@ -30,14 +31,6 @@ from paramo.torch.tensor.virtual import (
     virtuals,
     written,
 )
-
-# Operators that select rows, with the position of their indices.
-_GATHERS = {
-    aten.embedding.default: 1,
-    aten.index.Tensor: 1,
-    aten.index_put_.default: 1,
-    aten.index_select.default: 2,
-}
 
 
 class Owner(Protocol):
@@ -167,18 +160,9 @@ class TableRows(TableSource):
             refuse_plain_optimizer()
         if (result := constant_like(func, args, kwargs)) is not NotImplemented:
             return result
-        if func.overloadpacket in (
-            aten.new_zeros,
-            aten.new_empty,
-            aten.new_full,
-            aten.new_ones,
-            aten.new_empty_strided,
-        ):
-            return func(
-                torch.empty(0, dtype=args[0].dtype, device=args[0].device),
-                *args[1:],
-                **kwargs,
-            )
+        result = partial.new_tensor(func, args, kwargs)
+        if result is not NotImplemented:
+            return result
         if (
             not self.fits()
             and torch.is_grad_enabled()
@@ -201,8 +185,8 @@ class TableRows(TableSource):
             and args[0].is_matrix()
         ):
             return NotImplemented
-        if func in _GATHERS:
-            return self._select(func, args, kwargs)
+        if func in partial.GATHERS:
+            return partial.select(self, self.name, func, args, kwargs)
         init = equivalent_initializer(func, args)
         if init and (not self.fits() or self.rows.checks.has_outside_keys):
             self.rows.reset(init)
@@ -217,38 +201,6 @@ class TableRows(TableSource):
             raise needs_distribute(
                 f"another optimizer than that of distribute steps {self.name}"
             )
-
-    def _select(self, func: Any, args: Any, kwargs: Any) -> Any:
-        """Runs an indexing operator on only the rows that its indices name."""
-        at = _GATHERS[func]
-        listed = isinstance(args[at], (list, tuple))
-        ids = args[at][0] if listed else args[at]
-        if (
-            ids is None
-            or ids.dtype not in (torch.int32, torch.int64)
-            or (at == 2 and args[1] not in (0, -2))
-        ):
-            return NotImplemented
-        count = self.shape[0]
-        wrong = (ids >= count) | (ids < (-count if listed else 0))
-        if wrong.any():
-            raise IndexError(
-                f"index {int(ids[wrong][0])} is out of range for "
-                f"{self.name}, which has {count} rows"
-            )
-        keys, places = (ids.long() % count).unique(return_inverse=True)
-        writes = func is aten.index_put_.default
-        rows = self.read(keys.cpu(), writes)
-        result = func(
-            rows,
-            *args[1:at],
-            [places, *args[at][1:]] if listed else places,
-            *args[at + 1 :],
-            **kwargs,
-        )
-        if writes:
-            self.write(keys.cpu(), rows)
-        return args[0] if writes else result
 
 
 def _has_sparse_gradient(func: Any, args: Any) -> bool:
