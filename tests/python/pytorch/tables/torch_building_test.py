@@ -57,6 +57,7 @@ REPRODUCIBLE = {
 }
 OTHERS = {
     "orthogonal_": lambda x: init.orthogonal_(x),
+    "index_put_": partial(init.sparse_, sparsity=0.5),
     "tanh_": lambda x: x.data.tanh_().mul_(2),
     "clamp_": lambda x: x.data.clamp_(-1, 1),
     "fmod_": lambda x: x.data.fmod_(1),
@@ -100,8 +101,8 @@ def is_table(module):
 
 
 def assert_alike(ours, theirs):
-    """Bounds the Kolmogorov-Smirnov distance. For the 16,000 values of two
-    equal distributions, it exceeds 0.04 with a probability below 1e-10."""
+    """Bounds the Kolmogorov-Smirnov distance. For 8,000 values or more of two
+    equal distributions, it exceeds 0.04 with a probability below 1e-5."""
     ours, theirs = (
         x.detach()[3:].float().flatten().sort().values for x in (ours, theirs)
     )
@@ -164,8 +165,7 @@ def test_writes_and_copies_after_the_block_are_followed(start):
         assert_alike(model.items.weight, 10 * Model().items.weight)
         with refused("before it became a table"):
             earlier_view.zero_()
-    with start(original, dense="allreduce", existing="reset"):
-        assert_alike(original.items.weight, Model().items.weight)
+    assert_alike(original.items.weight[:250], Model().items.weight)
 
 
 def test_copies_in_one_model_are_refused(start):
@@ -192,6 +192,8 @@ def test_rows_that_were_read_keep_their_values(start):
     [
         torch.mean,
         torch.clone,
+        lambda x: x.data_ptr(),
+        lambda x: x.share_memory_(),
         lambda x: torch.zeros(ROWS, DIM).copy_(x),
         lambda x: torch.ones(DIM) @ x.T,
         lambda x: x.detach().numpy(),

@@ -38,7 +38,8 @@ def train(cluster, name):
         with remote.distribute(
             model, plain, cluster, name=name, **options
         ) as optimizer:
-            before = copy.deepcopy(model.items).weight.detach().clone()
+            twin = copy.deepcopy(model.items)
+            before = twin.weight.detach().clone()
             model.top(model.items(torch.tensor([3]))).sum().backward()
             optimizer.step()
             return before, model.items.weight.detach().clone()

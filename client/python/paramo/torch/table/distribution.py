@@ -78,11 +78,9 @@ class Distribution:
     def after(self, func: Any, args: Any, kwargs: Any) -> Distribution | None:
         """Returns the result of an in-place operator on each value, or None if
         the servers have no such distribution."""
-        change = _CHANGES.get(func)
-        numbers = _numbers(args[1:])
-        if change is None or numbers is None:
+        if func not in _CHANGES or (numbers := _numbers(args[1:])) is None:
             return None
-        return change(self, *numbers, **kwargs)
+        return _CHANGES[func](self, *numbers, **kwargs)
 
     def scaled(self, factor: float, offset: float = 0.0) -> Distribution:
         """Returns the distribution of `factor * value + offset`."""
@@ -131,9 +129,10 @@ class Distribution:
 def drawn_by(func: Any, args: Any) -> Distribution | None:
     """Returns the result of an operator that replaces all values, if it is one
     whose result the servers have."""
-    draw = _DRAWS.get(func)
+    if func not in _DRAWS:
+        return None
     numbers = _numbers(args[1:2] if func is aten.copy_.default else args[1:])
-    return None if draw is None or numbers is None else draw(*numbers)
+    return None if numbers is None else _DRAWS[func](*numbers)
 
 
 def _numbers(args: Any) -> list[float | None] | None:
