@@ -194,6 +194,8 @@ class Job(contextlib.ExitStack):
             options["lease"] = 60
         if self.scaler.is_enabled():
             options["scaler"] = self.scaler
+        if self.settings.is_meta and placement != "replicate":
+            options["table_options"] = {"init": paramo.Normal(1)}
         wrap = WRAPS.get(placement, EXTERNAL)
         self.optimizer = wrap(self.model, self.optimizer, cluster, **options)
         self.push(self.optimizer)

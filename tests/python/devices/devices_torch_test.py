@@ -160,8 +160,10 @@ def sgd(model):
 @pytest.mark.parametrize("dense", ["servers", "allreduce"])
 def test_a_meta_model_moves_to_the_device(cluster, name, dense, prefetch):
     torch.manual_seed(0)
+    with remote.building(min_bytes=0):
+        model = tower()
     with torch.device("meta"):
-        model, served = tower(), tower()
+        served = tower()
     expected, options = tower(), {"name": name, "dense": dense}
     with remote.distribute(model, sgd(model), cluster, **options) as ours:
         expected.load_state_dict(on_host(model.to(DEVICE)))

@@ -17,7 +17,8 @@ class Towers(nn.Module):
             None, 4, cluster=cluster, name=f"{name}.users"
         )
         self.user = nn.Sequential(users, nn.Linear(4, 4), nn.BatchNorm1d(4))
-        self.items = nn.EmbeddingBag(items, 4, padding_idx=1, device="meta")
+        with paramo.torch.building(min_bytes=0):
+            self.items = nn.EmbeddingBag(items, 4, padding_idx=1)
         self.top = nn.Linear(4, 1)
 
     def forward(self, users, items, between=None):

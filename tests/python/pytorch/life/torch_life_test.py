@@ -28,6 +28,7 @@ from paramo.torch import (  # noqa: E402
     DifferenceWarning,
     Embedding,
     attach,
+    building,
     continue_run,
     distribute,
     replicate,
@@ -210,7 +211,8 @@ def day(client, name, model, make=adagrad, steps=3, **options):
 def test_a_copy_of_a_meta_table_has_the_same_initial_rows(client, name):
     def build():
         model = Shop()
-        model.rows["goods"] = nn.Embedding(10**9, 4, device="meta")
+        with building():
+            model.rows["goods"] = nn.Embedding(10**9, 4)
         return model
 
     far, source, other = torch.tensor([10**8]), build(), build()

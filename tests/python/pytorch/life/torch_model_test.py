@@ -138,7 +138,7 @@ def test_slips_in_the_arguments_are_named(start):
         start(Shop(), tables=["item"])
     model = Shop()
     model.scale = nn.Parameter(torch.ones(1, device="meta"))
-    with pytest.raises(paramo.InvalidArgument, match="no reset_parameters"):
+    with pytest.raises(paramo.InvalidArgument, match="scale is on the meta"):
         start(model)
 
 
@@ -189,8 +189,8 @@ def test_a_whole_meta_model_survives_to_empty(client, start, name, drop_in):
         model = Shop(10**9)
         if drop_in:
             model.items = remote.Embedding(10**9, 2, cluster=client, name=name)
-    if drop_in:
-        initialize(model)
+    for part in [model] if drop_in else [model.top, model.last]:
+        initialize(part)
     with start(model, table_options={"init": paramo.Constant(0.5)}) as stepper:
         assert model.top.weight.any() and model.top.weight.isfinite().all()
         if not drop_in:

@@ -151,6 +151,8 @@ def count_start(
         plain = torch.optim.SparseAdam(model.tables.parameters())
     else:
         plain = torch.optim.SGD(model.parameters(), lr=0.1)
+    if kind == "meta":
+        options["table_options"] = {"init": paramo.Normal(1)}
     with count(client) as counter:
         optimizer = wrap(model, plain, client, existing="resume", **options)
         model(torch.arange(4)).backward()

@@ -135,18 +135,12 @@ def test_a_subclass_becomes_a_table(cluster, name, kind):
 
 
 def test_a_meta_subclass_keeps_its_initial_scale(cluster, name):
-    class Shifted(nn.Embedding):
-        def reset_parameters(self):
-            nn.init.normal_(self.weight).data.add_(1)
-
-    model = SmallEmbedding(10**9, 64, padding_idx=1, device="meta")
+    with remote.building():
+        model = SmallEmbedding(10**9, 64, padding_idx=1, device="meta")
     with remote.distribute(model, optim.SGD(model.parameters()), cluster,
                            name=name):
         assert 0.009 < model(torch.arange(2, 200)).std() < 0.011
         assert not model(torch.tensor(1)).any()
-    model = Shifted(5, 2, device="meta")
-    with pytest.raises(paramo.InvalidArgument, match="cannot initialize"):
-        remote.distribute(model, optim.SGD(model.parameters()), cluster)
 
 
 def test_other_subclasses_stay_dense(cluster):
