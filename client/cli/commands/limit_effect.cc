@@ -3,6 +3,7 @@
 #include "client/cli/cluster_control.h"
 #include "client/cli/commands/table_rows.h"
 #include "common/base/status.h"
+#include "paramo/v1/control.pb.h"
 
 namespace paramo::cli {
 

@@ -4,7 +4,10 @@
 #include "absl/status/statusor.h"
 #include "client/cli/commands.h"
 #include "client/model/row_limits.h"
-#include "paramo/v1/control.pb.h"
+
+namespace paramo::v1 {
+class AlterTableRequest;
+}  // namespace paramo::v1
 
 namespace paramo::cli {
 
