@@ -254,6 +254,26 @@ def test_a_converted_table_is_evaluated_in_the_plain_model(
         close(served(ids), expected)
 
 
+def test_a_large_table_is_evaluated_with_its_own_initial_rows(
+    cluster, name, tmp_path
+):
+    def build():
+        return nn.Embedding(2**30, 2, device="meta")
+
+    model, ids = build(), torch.arange(9)
+    plain = torch.optim.SGD(model.parameters(), 0.1)
+    options = {"name": name, "table_options": {"init": paramo.Uniform(0.01)}}
+    with remote.distribute(model, plain, cluster, **options) as optimizer:
+        model(ids[:4]).sum().backward()
+        optimizer.step()
+        torch.save(state := model.state_dict(), tmp_path / "a.pt")
+        expected = model(ids).detach()
+        del state["init"]  # as in release 0.10.0
+        model.load_state_dict(state)
+    with remote.attach(served := build(), checkpoint=tmp_path / "a.pt"):
+        close(served(ids), expected)
+
+
 def test_a_checkpoint_that_does_not_fit_is_named(tmp_path):
     model, path = nn.Linear(2, 1), tmp_path / "saved.pt"
     with pytest.raises(paramo.NotFound, match="no checkpoint at"):

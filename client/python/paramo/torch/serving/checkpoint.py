@@ -21,6 +21,7 @@ from paramo.torch.table import checkpoint_files, selection
 from paramo.torch.table.checkpoint import ENTRIES, inline_rows
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.saved_table import SavedTable
+from paramo.torch.table.target import decode_initializer
 from paramo.torch.table.translate import array, key_array
 
 MODEL = "checkpoint"
@@ -171,8 +172,9 @@ def _store_table(
     default: Mapping[str, Any] = {"init": Normal(1), "seed": 0}
     options = rows.target.options if rows else default
     seed = int(entries.get("seed", options["seed"]))
-    table = cluster.table(
-        name, weight.shape[1], init=options["init"], seed=seed
-    )
+    init = options["init"]
+    if "init" in entries:
+        init = decode_initializer(entries["init"].tolist())
+    table = cluster.table(name, weight.shape[1], init=init, seed=seed)
     if len(keys):
         table.assign(key_array(keys), array(weight.cpu().float()))

@@ -137,7 +137,7 @@ class TableModule(nn.Module):
         copied = entries.get("weight", entries.get("values"))
         rows.checks.watch(None if isinstance(copied, Virtual) else copied)
         for key, value in entries.items():
-            is_fixed = key in ("weight", "seed")
+            is_fixed = key in ("weight", "seed", "init")
             destination[prefix + key] = (
                 value if is_fixed else value.as_subclass(Resizable)
             )

@@ -19,11 +19,11 @@ from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Load
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.saved_table import Part, SavedTable
 from paramo.torch.table.target import check_quota_takes
-from paramo.torch.table.templates import ORDER_HINT
+from paramo.torch.table.templates import ORDER_HINT, mark_optional
 from paramo.torch.table.translate import array, key_array
 from paramo.torch.team import team_of
 
-ENTRIES = ("weight", "keys", "values", "seed", "snapshot", ORDER_HINT)
+ENTRIES = ("weight", "keys", "values", "seed", "init", "snapshot", ORDER_HINT)
 _INLINE_BYTES_MAX = 1 << 30
 
 
@@ -81,7 +81,13 @@ def save_rows(rows: Rows, metadata: dict[str, Any]) -> dict[str, Any]:
     if (ids := dense_keys(rows, keys)) is not None:
         return {"weight": rows.pull(ids)}
     seed = torch.tensor(rows.seed % 2**63, device="cpu")
-    return {"keys": keys, "values": values, "seed": seed}
+    entries = {"keys": keys, "values": values, "seed": seed}
+    if rows.spec.is_bounded:  # `attach` gets a module that lacks the option
+        numbers = rows.source()._core.info["initializer"]
+        init = torch.tensor(numbers, dtype=torch.float64, device="cpu")
+        mark_optional([init])  # checkpoints of release 0.10.0 lack it
+        entries["init"] = init
+    return entries
 
 
 def is_present(rows: Rows, entries: dict[str, Any]) -> bool:

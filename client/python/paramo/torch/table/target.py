@@ -261,13 +261,18 @@ def limits_of(table: Table) -> dict[str, Any]:
 
 
 def initializer_of(table: Table) -> Initializer:
-    kind, a, fan_in, fan_out, mean, low, high = table._core.info["initializer"]
+    return decode_initializer(table._core.info["initializer"])
+
+
+def decode_initializer(numbers: Iterable[float]) -> Initializer:
+    """Takes the numbers with which the servers describe an initializer."""
+    kind, a, fan_in, fan_out, mean, low, high = numbers
     known = (
         Zeros(),
         Constant(a),
         Uniform(a),
         Normal(a),
-        Xavier(fan_in, fan_out),
+        Xavier(int(fan_in), int(fan_out)),
         UniformRange(low, high),
         TruncatedNormal(mean, a, low, high),
     )

@@ -40,8 +40,8 @@ def mark_moments(values: Iterable[Any]) -> None:
 
 
 def mark_optional(values: Iterable[Any]) -> None:
-    """Lets a checkpoint lack these dense moments, as it does for a parameter
-    that has had no gradient."""
+    """Lets a checkpoint lack these tensors, as it lacks the moments of a
+    parameter that has had no gradient."""
     _optional.update((x, True) for x in values if isinstance(x, Tensor))
 
 
