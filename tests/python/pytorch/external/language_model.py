@@ -7,6 +7,7 @@ import os
 
 import paramo
 import paramo.torch as remote
+import pytest
 import torch
 import torch.distributed.checkpoint as dcp
 import transformers as hf
@@ -263,6 +264,14 @@ class Training(contextlib.ExitStack):
         return torch.from_numpy(table.pull(self.keys.numpy()))
 
 
+def shard_the_table():
+    model = build(10**7, "float32")
+    mesh = distributed.init_device_mesh("cpu", (2,))
+    with pytest.raises(paramo.InvalidArgument) as caught:
+        fully_shard(model.model.layers[0], mesh=mesh)
+    return str(caught.value)
+
+
 def compare_with_plain(case, address, name, folder):
     """Trains, trains the second half again, and generates from the result."""
     plain = build(case.rows_per_head, case.dtype)
@@ -279,7 +288,7 @@ def compare_with_plain(case, address, name, folder):
     if distributed.get_rank():
         return
     source = {"version": version, "store": versions}
-    if case.stack == "trainer" and case.has_snapshots:
+    if case.stack == "trainer":
         source = {"checkpoint": folder / f"checkpoint-{len(TOKENS)}"}
     served = build(case.rows_per_head, case.dtype, seed=2)
     with remote.attach(served, name, **source) as attached, attached.pin():

@@ -47,16 +47,23 @@ def ranks(tmp_path_factory):
     pool.close()
 
 
-def compare_with_plain(*arguments):
+def call(function, *arguments):
+    """Only the ranks import Transformers."""
     import language_model
 
-    language_model.compare_with_plain(*arguments)
+    return getattr(language_model, function)(*arguments)
+
+
+def test_fully_shard_is_refused_before_it_allocates_a_part_of_the_table(ranks):
+    for message in ranks.run(2, call, "shard_the_table"):
+        assert "a sharded copy needs" in message
+        assert "ignored_params" in message
 
 
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES)
 def test_it_trains_resumes_and_generates_as_plain_pytorch(
     ranks, address, name, tmp_path, case
 ):
-    ranks.run(2, compare_with_plain, case, address, name, tmp_path)
+    ranks.run(2, call, "compare_with_plain", case, address, name, tmp_path)
     if case.stack == "trainer":  # it keeps its ranks in global variables
         ranks.close()

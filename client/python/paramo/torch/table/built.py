@@ -131,6 +131,8 @@ class BuiltRows(Source):
         tensor = args[0]
         if not (isinstance(tensor, BuiltTensor) and tensor.source is self):
             return NotImplemented
+        if func is aten.new_zeros.default and self._is_large_part(args[1]):
+            raise self._unreadable("a sharded copy")
         result = partial.new_tensor(func, args, kwargs)
         if result is NotImplemented and tensor.is_matrix():
             if func in _MOVES or func in _CONSTANTS:
@@ -187,6 +189,12 @@ class BuiltRows(Source):
             values = self._sample(self.shape[0])
             values[keys] = self.known.get(keys)
             self.values = values.to(self.device, self.dtype)
+
+    def _is_large_part(self, shape: list[int]) -> bool:
+        """`fully_shard` fills such a tensor with zeros before it reads the
+        weight, and could run out of memory before that refusal."""
+        has_rows = len(shape) == 2 and shape[1] == self.shape[1]
+        return has_rows and not Source.fits(self, shape[0])
 
     def _write_many(self, func: Any, args: Any, kwargs: Any) -> None:
         tensor = args[0]
@@ -358,6 +366,14 @@ class BuiltTensor(Virtual):
         """Becomes an ordinary tensor or parameter, and keeps its identity."""
         self._become(self.real())
 
+    def data_ptr(self) -> int:
+        """safetensors would read from a null pointer."""
+        return self._memory().data_ptr()
+
+    def share_memory_(self) -> Tensor:
+        self._memory().share_memory_()  # type: ignore[no-untyped-call]
+        return self
+
     def __deepcopy__(self, memo: dict[int, Any]) -> Tensor:
         source = copy.deepcopy(self.source, memo)
         other: Tensor = self.of(source, self.dtype, self.device, self)
@@ -375,6 +391,11 @@ class BuiltTensor(Virtual):
         if isinstance(self, nn.Parameter):
             return nn.Parameter(rows, self.requires_grad)
         return rows
+
+    def _memory(self) -> Tensor:
+        if self.source.values is None:
+            raise self.source.too_large(len(self))
+        return self.real()
 
     def _become(self, value: Tensor) -> None:
         kind = nn.Parameter if isinstance(self, nn.Parameter) else Tensor
