@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "client/model/former_names.h"
 #include "client/model/names.h"
 #include "client/model/publication.h"
 #include "client/model/saved_model.h"
@@ -28,6 +29,7 @@ struct Displaced {
   TableSpecs tables;        // of the model, except shared ones
   std::string store;        // that the model remembers, if any
   std::string checkpoints;  // its record of that name, if any
+  FormerNames former_names;
 };
 
 // The destructor drops the staging tables unless they may have been published.
@@ -123,8 +125,11 @@ class VersionLoader {
     if (own != old.tables.end()) {
       old.store = ReadVersionStore(cluster_, target_, own->second).value_or("");
       auto found = records::Metadata::Open(cluster_, own->first)
-                       .Get({kCheckpointsRecord});
-      if (found.ok()) old.checkpoints = (*found)[kCheckpointsRecord].value;
+                       .Get({kCheckpointsRecord, kFormerNamesRecord});
+      if (found.ok()) {
+        old.checkpoints = (*found)[kCheckpointsRecord].value;
+        old.former_names.Merge((*found)[kFormerNamesRecord].value);
+      }
     }
     return old;
   }
@@ -158,7 +163,12 @@ class VersionLoader {
     const std::string checkpoints =
         WithUndoneCheckpoints(old.checkpoints, SavedRecord(kCheckpointsRecord),
                               version.step.value_or(0));
+    // The model may have been renamed since the version was published.
+    FormerNames former = old.former_names;
+    former.Merge(SavedRecord(kFormerNamesRecord));
+    const std::string former_names = former.Format();
     RecordChanges changes;
+    if (!former_names.empty()) changes[kFormerNamesRecord] = former_names;
     if (!run.empty()) changes["run"] = run;
     if (!checkpoints.empty()) changes[kCheckpointsRecord] = checkpoints;
     if (loaded_.manifest.text != saved_.model.manifest.text) {

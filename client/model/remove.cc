@@ -2,6 +2,7 @@
 #include <algorithm>
 
 #include "absl/strings/str_cat.h"
+#include "client/model/former_names.h"
 #include "client/model/names.h"
 #include "client/model/old_model.h"
 #include "client/model/operations.h"
@@ -10,6 +11,7 @@
 #include "client/model/table_batch.h"
 #include "client/model/version_store.h"
 #include "client/records/metadata.h"
+#include "client/snapshot/results.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 
@@ -41,6 +43,21 @@ absl::StatusOr<StoredModel> ReadForDeletion(const Catalog& catalog,
   return model;
 }
 
+// A later erasure needs the old names, so they are recorded before the rename.
+absl::Status RecordFormerNames(Cluster& cluster, const std::string& model,
+                               const std::vector<TableMove>& moves) {
+  PARAMO_ASSIGN_OR_RETURN(auto names, FormerNames::Fetch(cluster, model));
+  for (const TableMove& move : moves) {
+    names.AddRename(move.source.spec.name, move.target);
+  }
+  const std::string record = names.Format();
+  const RecordChanges changes = {{kFormerNamesRecord, record}};
+  return client::ToAbsl(
+      records::Metadata::Open(cluster, TableName(model, kStoreSuffix))
+          .Commit(changes)
+          .status());
+}
+
 }  // namespace
 
 absl::Status Rename(Cluster& cluster, const std::string& source,
@@ -63,6 +80,7 @@ absl::Status Rename(Cluster& cluster, const std::string& source,
     publication.tables[move.target] = move.source.id;
   }
   PARAMO_RETURN_IF_ERROR(CheckPublication(cluster, publication).status());
+  PARAMO_RETURN_IF_ERROR(RecordFormerNames(cluster, source, moves));
   PARAMO_RETURN_IF_ERROR(Publish(cluster, publication));
   return Annotate(DropTables(cluster, around.helpers),
                   "the model is renamed, but a helper table remains");

@@ -9,6 +9,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "client/cli/commands/table_rows.h"
+#include "client/model/former_names.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -85,24 +86,82 @@ absl::StatusOr<std::vector<uint64_t>> ComputeValueKeys(
   return keys;
 }
 
+// An earlier state of the model may have had the other layout.
+std::vector<std::string> ListKeyTableNames(const std::string& prefix) {
+  std::vector<std::string> names;
+  for (const char* suffix : kKeyTableSuffixes) {
+    names.push_back(prefix + suffix);
+    for (const char* copy : kBestCopies) {
+      names.push_back(absl::StrCat(prefix, copy, suffix));
+    }
+  }
+  std::erase_if(names, [](const std::string& name) {
+    return name.size() > kTableNameBytesMax;
+  });
+  return names;
+}
+
+// Fills in `models` and `former_tables`.
+absl::Status AddFormerTables(Cluster& cluster, ErasureScope& scope) {
+  auto models = ListModels(cluster);
+  PARAMO_RETURN_IF_ERROR(FromClient(models.status()));
+  scope.models = *std::move(models);
+  for (const ModelInfo& owner : scope.models) {
+    for (const Table& table : scope.tables) {
+      if (std::ranges::count(owner.tables, table.name()) == 0) continue;
+      PARAMO_ASSIGN_OR_RETURN(const auto names,
+                              model::FormerNames::Fetch(cluster, owner.name));
+      scope.former_tables.merge(names.Of(table.name()));
+    }
+  }
+  return absl::OkStatus();
+}
+
 absl::Status AddKeyTables(Cluster& cluster, const std::string& prefix,
                           ErasureScope& scope) {
   for (const char* suffix : kKeyTableSuffixes) {
     PARAMO_ASSIGN_OR_RETURN(const auto table,
                             OpenTableIfPresent(cluster, prefix + suffix));
     if (table) scope.tables.push_back(*table);
-    // An earlier state of the model may have had the other layout.
-    scope.names.push_back(prefix + suffix);
-    for (const char* copy : kBestCopies) {
-      scope.names.push_back(absl::StrCat(prefix, copy, suffix));
+  }
+  if (scope.tables.empty()) {
+    return absl::NotFoundError(
+        absl::StrCat("model ", Printable(prefix), " has no table with keys"));
+  }
+  scope.names.push_back(ListKeyTableNames(prefix));
+  PARAMO_RETURN_IF_ERROR(AddFormerTables(cluster, scope));
+  for (const std::string& table : scope.former_tables) {
+    const std::string former = PrefixOfKeyTable(table);
+    const std::vector<std::string> names =
+        former.empty() ? std::vector{table} : ListKeyTableNames(former);
+    if (std::ranges::count(scope.names, names) == 0) {
+      scope.names.push_back(names);
     }
   }
-  std::erase_if(scope.names, [](const std::string& name) {
-    return name.size() > kTableNameBytesMax;
-  });
-  if (!scope.tables.empty()) return absl::OkStatus();
-  return absl::NotFoundError(
-      absl::StrCat("model ", Printable(prefix), " has no table with keys"));
+  return absl::OkStatus();
+}
+
+bool HasKeyedTable(const ModelEntry& entry) {
+  return entry.spec.has_value() && entry.spec->shape.empty();
+}
+
+// Errors: INVALID_ARGUMENT if `name`, which no table has, is that of a model.
+absl::Status CheckIsNoModelName(Cluster& cluster, const std::string& name) {
+  const auto model = ShowModel(cluster, name);
+  if (!model.ok()) return absl::OkStatus();
+  const std::string start = Printable(name) + " is a model, not a table; ";
+  PARAMO_ASSIGN_OR_RETURN(const auto schema, FetchBuiltInSchema(cluster, name));
+  if (schema && schema->format.csv() && schema->buckets == 0) {
+    return absl::InvalidArgumentError(
+        start + "to erase a value of its data, add --column NAME");
+  }
+  std::set<std::string> tables;
+  for (const ModelEntry& entry : model->entries) {
+    if (HasKeyedTable(entry)) tables.insert(entry.table);
+  }
+  return absl::InvalidArgumentError(absl::StrCat(
+      start, "name one of its tables with keys: ",
+      tables.empty() ? "none" : Printable(absl::StrJoin(tables, ", "), 1024)));
 }
 
 absl::StatusOr<ErasureScope> FindColumnScope(
@@ -147,6 +206,9 @@ absl::StatusOr<ErasureScope> FindErasureScope(
     Cluster& cluster, const ErasureArguments& arguments) {
   if (!arguments.column.empty()) return FindColumnScope(cluster, arguments);
   const auto table = cluster.OpenTable(arguments.table);
+  if (table.status().code() == Code::kNotFound) {
+    PARAMO_RETURN_IF_ERROR(CheckIsNoModelName(cluster, arguments.table));
+  }
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   if (!table->info().spec.shape.empty()) {
     return absl::InvalidArgumentError(
@@ -164,7 +226,12 @@ absl::StatusOr<ErasureScope> FindErasureScope(
     PARAMO_RETURN_IF_ERROR(AddKeyTables(cluster, prefix, scope));
   } else {
     scope.tables.push_back(*table);
-    scope.names.push_back(arguments.table);
+    scope.names.push_back({arguments.table});
+    if (scope.keys.empty()) return scope;
+    PARAMO_RETURN_IF_ERROR(AddFormerTables(cluster, scope));
+    for (const std::string& former : scope.former_tables) {
+      scope.names.push_back({former});
+    }
   }
   return scope;
 }
@@ -185,6 +252,27 @@ std::vector<std::string> FindWorkerJobTables(Cluster& cluster,
     return !cluster.OpenTable(name).ok();
   });
   return {names.begin(), names.end()};
+}
+
+std::set<std::string> FindRelatedTables(const ErasureScope& scope) {
+  std::set<std::string> erased;
+  for (const Table& table : scope.tables) erased.insert(table.name());
+  std::set<std::string> parameters;
+  for (const ModelInfo& model : scope.models) {
+    for (const ModelEntry& entry : model.entries) {
+      if (erased.contains(entry.table)) parameters.insert(entry.name);
+    }
+  }
+  std::set<std::string> related;
+  for (const ModelInfo& model : scope.models) {
+    for (const ModelEntry& entry : model.entries) {
+      if (parameters.contains(entry.name) && HasKeyedTable(entry) &&
+          !erased.contains(entry.table)) {
+        related.insert(entry.table);
+      }
+    }
+  }
+  return related;
 }
 
 }  // namespace paramo::cli

@@ -36,25 +36,45 @@ struct ErasureResult {
   std::vector<std::string> tables;
   size_t found = 0;  // of the keys, those that a table held
   std::vector<UnpurgedServer> unpurged;
-  std::vector<std::string> job_tables;  // which may hold the keys too
+  std::vector<std::string> job_tables;      // which may hold the keys too
+  std::vector<std::string> related_tables;  // of other models, with such a row
+  std::set<std::string> former_tables;
 };
 
-absl::StatusOr<std::set<uint64_t>> FindStoredKeys(const ErasureScope& scope) {
+absl::StatusOr<std::set<uint64_t>> FindStoredKeys(
+    const std::vector<Table>& tables, const std::vector<uint64_t>& keys) {
   std::set<uint64_t> stored;
-  if (scope.keys.empty()) return stored;
-  for (const Table& table : scope.tables) {
-    const auto rows = table.Read(scope.keys);
+  if (keys.empty()) return stored;
+  for (const Table& table : tables) {
+    const auto rows = table.Read(keys);
     PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
-    for (size_t i = 0; i < scope.keys.size(); ++i) {
-      if (rows->counters[i].count > 0) stored.insert(scope.keys[i]);
+    for (size_t i = 0; i < keys.size(); ++i) {
+      if (rows->counters[i].count > 0) stored.insert(keys[i]);
     }
   }
   return stored;
 }
 
+// A table that cannot be read counts as one that has a row.
+std::vector<std::string> FindRelatedTablesWithRows(Cluster& cluster,
+                                                   const ErasureScope& scope) {
+  std::vector<std::string> names;
+  for (const std::string& name : FindRelatedTables(scope)) {
+    const auto table = cluster.OpenTable(name);
+    if (table.status().code() == Code::kNotFound) continue;
+    if (table.ok()) {
+      const auto stored = FindStoredKeys({*table}, scope.keys);
+      if (stored.ok() && stored->empty()) continue;
+    }
+    names.push_back(name);
+  }
+  return names;
+}
+
 absl::Status CheckStillErased(const Erasure& erasure,
                               const ErasureScope& scope) {
-  PARAMO_ASSIGN_OR_RETURN(const auto stored, FindStoredKeys(scope));
+  PARAMO_ASSIGN_OR_RETURN(const auto stored,
+                          FindStoredKeys(scope.tables, scope.keys));
   for (size_t i = 0; i < scope.keys.size(); ++i) {
     if (!stored.contains(scope.keys[i])) continue;
     return absl::AbortedError(absl::StrCat(
@@ -74,10 +94,12 @@ class ErasureEntries {
         control_(control),
         timeout_(timeout),
         cluster_id_(cluster.core().view().map()->cluster_id()) {
-    for (size_t i = 0; i < scope.keys.size(); ++i) {
-      if (i % kKeysPerErasureMax == 0) AddEntry();
-      entries_.back().add_hashes(
-          client::HashErasedKey(cluster_id_, scope.keys[i]));
+    for (size_t group = 0; group < scope.names.size(); ++group) {
+      for (size_t i = 0; i < scope.keys.size(); ++i) {
+        if (i % kKeysPerErasureMax == 0) AddEntry(group);
+        entries_.back().add_hashes(
+            client::HashErasedKey(cluster_id_, scope.keys[i]));
+      }
     }
   }
 
@@ -114,10 +136,13 @@ class ErasureEntries {
         "bring their rows back; upgrade the coordinators first");
   }
 
-  void AddEntry() {
+  // Each group of names has its own entries, because a client with a prefix may
+  // read only the entries of that prefix.
+  void AddEntry(size_t group) {
     v1::ErasedKeys& entry = entries_.emplace_back();
     entry.set_id(MakeRandomId());
-    for (const std::string& name : scope_.names) entry.add_tables(name);
+    for (const std::string& name : scope_.names[group]) entry.add_tables(name);
+    if (group > 0) return;
     for (const Table& table : scope_.tables) {
       entry.add_table_ids(table.info().id);
     }
@@ -172,7 +197,8 @@ absl::StatusOr<ErasureResult> EraseKeys(const Erasure& erasure,
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTo(flags));
   PARAMO_ASSIGN_OR_RETURN(const ErasureScope scope,
                           FindErasureScope(*cluster, erasure));
-  PARAMO_ASSIGN_OR_RETURN(const auto stored, FindStoredKeys(scope));
+  PARAMO_ASSIGN_OR_RETURN(const auto stored,
+                          FindStoredKeys(scope.tables, scope.keys));
   ErasureEntries entries(*cluster, scope, control, flags.timeout);
   PARAMO_RETURN_IF_ERROR(CheckNoRawIds(erasure, scope, stored, entries));
   PARAMO_RETURN_IF_ERROR(entries.Store());
@@ -194,7 +220,26 @@ absl::StatusOr<ErasureResult> EraseKeys(const Erasure& erasure,
   result.found = stored.size();
   result.unpurged = *std::move(unpurged);
   result.job_tables = FindWorkerJobTables(*cluster, scope);
+  result.related_tables = FindRelatedTablesWithRows(*cluster, scope);
+  result.former_tables = scope.former_tables;
   return result;
+}
+
+std::string DescribeLaterLoads(const Erasure& erasure,
+                               const ErasureResult& result) {
+  if (erasure.keys.empty()) {
+    return "A restore of those brings back every row that --key has not named.";
+  }
+  std::string text =
+      "A resume, branch or restore of this table in this cluster leaves these "
+      "keys out.\n";
+  if (!result.former_tables.empty()) {
+    absl::StrAppend(&text, "That includes its states under the former name(s) ",
+                    absl::StrJoin(result.former_tables, ", "), ".\n");
+  }
+  return text +
+         "Published versions keep the rows until they are pruned, so a "
+         "rollback serves them.";
 }
 
 int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
@@ -215,6 +260,12 @@ int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
                      ? "finish the job, or drop that table"
                      : "erase them there too");
   }
+  for (const std::string& table : result.related_tables) {
+    std::fprintf(stderr,
+                 "paramo: table %s of another model may still hold the keys; "
+                 "if that model is a copy or a branch, erase them there too\n",
+                 Printable(table).c_str());
+  }
   if (!complete) return kExitFailure;
   const std::string found = absl::StrCat("keys that had a row: ", result.found,
                                          " of ", erasure.keys.size(), "\n");
@@ -228,10 +279,7 @@ int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
           "now.\nThe next version or snapshot shares no file of this table "
           "with those,\nso make one and then delete the older ones "
           "(docs/serve/erasing.md).\n",
-          erasure.keys.empty() ? "A restore of those brings back every row "
-                                 "that --key has not named."
-                               : "A resume, branch or restore in this cluster "
-                                 "leaves these keys out."),
+          DescribeLaterLoads(erasure, result)),
       {{"table", erasure.table},
        {"keys", erasure.keys.size()},
        {"found", result.found},

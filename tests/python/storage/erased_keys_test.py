@@ -79,6 +79,47 @@ def test_a_renamed_model_keeps_its_erasures(nodes, client, tmp_path):
     assert KEY not in contents(client.table("before.rows"))
 
 
+def test_an_erasure_follows_a_resumed_model_through_renames(
+    nodes, client, tmp_path
+):
+    def has_row(model, version):
+        client.models.branch(model, version, "probe", store=tmp_path)
+        rows = contents(client.table("probe.rows"))
+        client.models.delete("probe")
+        return KEY in rows
+
+    train(make_model(client, "first"), [KEY])
+    client.models.publish("first", tmp_path)
+    client.models.rename("first", "second")
+    client.models.publish("second", tmp_path)
+    client.models.rename("second", "first")
+    # The tables get new ids, and the version knows of no rename.
+    cli(nodes, "model", "resume", "first", 1, f"--store={tmp_path}", "--yes")
+    client.models.rename("first", "third")
+
+    client.models.copy("third", "copied")
+    erase(nodes, "copied.rows")
+    assert has_row("first", 1) and has_row("second", 1)
+
+    client.models.branch("second", 1, "sibling", store=tmp_path)
+    done = run(nodes, "table", "erase", "third.rows", f"--key={KEY}")
+    assert "former name(s) first.rows, second.rows" in done.stdout, done.stderr
+    assert "table sibling.rows of another model" in done.stderr
+    assert "copied.rows" not in done.stderr
+    assert not has_row("first", 1) and not has_row("second", 1)
+
+
+def test_a_rename_after_an_erasure_revives_nothing(nodes, client, tmp_path):
+    train(make_model(client, "early"), [KEY])
+    client.models.publish("early", tmp_path)
+    refusal = cli_error(nodes, "table", "erase", "early", f"--key={KEY}")
+    assert "one of its tables with keys: early.rows" in refusal
+    erase(nodes, "early.rows")
+    client.models.rename("early", "late")
+    cli(nodes, "model", "resume", "early", 1, f"--store={tmp_path}", "--yes")
+    assert KEY not in contents(client.table("early.rows"))
+
+
 def test_the_record_outlives_the_processes_and_the_table(nodes, tmp_path):
     with paramo.connect(nodes.address) as client:
         for name in "users", "items":
@@ -154,6 +195,7 @@ def test_a_built_in_model_is_erased_by_value(
 
     for arguments, message in [
         ([tables[0], "--key=43"], "add --column"),
+        ([name, "--key=43"], "add --column"),
         ([name, "--column=usr", "--key=43"], "it has user"),
         ([name, "--column=user", "--key", "43,44"], "a comma"),
         ([name, "--column=user"], "add --key"),
@@ -162,10 +204,13 @@ def test_a_built_in_model_is_erased_by_value(
         assert message in cli_error(nodes, "table", "erase", *arguments)
     assert tables_with_user() == tables
 
-    done = cli(nodes, "table", "erase", name, "--column=user", "--key=43.0")
+    cli(nodes, "model", "resume", name, 1, "--yes")
+    client.models.rename(name, "moved")
+    done = cli(nodes, "table", "erase", "moved", "--column=user", "--key=43.0")
+    client.models.rename("moved", name)
     assert done["found"] == 1
     assert tables_with_user() == []
-    cli(nodes, "model", "resume", name, 1, "--yes")
+    cli(nodes, "model", "resume", name, 1, "--store=store", "--yes")
     assert tables_with_user() == []
 
 
