@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "client/model/version_operations.h"
 #include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -112,6 +113,9 @@ class DayRun {
 
   absl::Status Begin(const DayFacts& facts) {
     PARAMO_RETURN_IF_ERROR(registry_.CheckCanAdd());
+    PARAMO_RETURN_IF_ERROR(
+        Annotate(model::CheckMayPublish(cluster_, job_.table_prefix, registry_),
+                 "release.store"));
     return BeginDay(cluster_, job_, facts, WhileLocked(), stop_);
   }
 

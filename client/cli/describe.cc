@@ -18,6 +18,7 @@
 #include "common/health/holdup_watch.h"
 #include "common/health/outage.h"
 #include "common/health/shard_health.h"
+#include "common/health/shard_service.h"
 #include "common/health/sickness_checks.h"
 #include "common/routing/storage_formats.h"
 #include "paramo/job.h"
@@ -194,7 +195,9 @@ static std::string ServerState(const v1::Server& server,
     return "out of reach";
   }
   if (const char* sickness = health::SicknessName(server)) return sickness;
-  if (process != nullptr && process->unreachable) return "no answer";
+  if (process != nullptr && process->unreachable) {
+    return health::DeniesObserver(*process) ? "denies access" : "no answer";
+  }
   return Lower(v1::ServerStatus_Name(server.status()), "SERVER_STATUS_");
 }
 
@@ -209,8 +212,9 @@ Records ServerRecords(const v1::ClusterState& state,
     }
   }
   std::vector<std::string> columns = {
-      "server",  "address", "status", "drained", "shards", "replicas",
-      "damaged", "metrics", "build",  "name",    "zone",   "copyset"};
+      "server",   "address", "status",  "drained", "shards",
+      "replicas", "damaged", "metrics", "build",   "name",
+      "zone",     "copyset", "host"};
   if (with_traffic) columns.emplace_back("traffic");
   Records records(std::move(columns));
   for (const v1::Server& server : state.servers()) {
@@ -226,7 +230,8 @@ Records ServerRecords(const v1::ClusterState& state,
                              server.build(),
                              server.name(),
                              server.zone(),
-                             server.copyset()};
+                             server.copyset(),
+                             server.host()};
     if (with_traffic) row.push_back(ServerTrafficCell(process));
     records.Add(std::move(row));
   }

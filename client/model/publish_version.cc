@@ -7,6 +7,7 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "client/core/core.h"
 #include "client/model/finite_check.h"
 #include "client/model/names.h"
 #include "client/model/publication.h"
@@ -21,11 +22,13 @@
 #include "client/snapshot/snapshot_reader.h"
 #include "common/base/fault_point.h"
 #include "common/base/log.h"
+#include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
 #include "common/snapshot/repository.h"
 #include "common/versions/retention.h"
 #include "paramo/v1/manifest.pb.h"
+#include "paramo/v1/snapshot.pb.h"
 
 namespace paramo::model {
 namespace {
@@ -340,6 +343,22 @@ absl::StatusOr<std::string> FindVersionStore(Cluster& cluster,
                                              const std::string& name) {
   PARAMO_ASSIGN_OR_RETURN(const LiveModel model, FetchLiveModel(cluster, name));
   return ReadVersionStore(cluster, name, model.records);
+}
+
+absl::Status CheckMayPublish(Cluster& cluster, const std::string& name,
+                             const versions::Registry& registry) {
+  // The coordinator checks a request that is already cancelled, and never
+  // starts it.
+  v1::CreateSnapshotRequest request;
+  request.set_request_id(MakeRandomId());
+  request.set_name("version-check");
+  request.set_url(registry.store().url());
+  request.add_tables(TableName(name, kStoreSuffix));
+  request.set_cancel(true);
+  client::Core& core = cluster.core();
+  const auto reply = core.control().CreateSnapshot(request, core.Deadline({}));
+  return absl::IsPermissionDenied(reply.status()) ? reply.status()
+                                                  : absl::OkStatus();
 }
 
 absl::StatusOr<VersionInfo> PublishVersion(Cluster& cluster,

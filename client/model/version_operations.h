@@ -13,6 +13,12 @@ namespace paramo::model {
 absl::StatusOr<std::string> FindVersionStore(Cluster& cluster,
                                              const std::string& name);
 
+// Asks whether the coordinator would let this client publish the model, which
+// need not exist yet, to `registry`. It writes nothing.
+// Errors: PERMISSION_DENIED. Other failures may pass, and are ignored.
+absl::Status CheckMayPublish(Cluster& cluster, const std::string& name,
+                             const versions::Registry& registry);
+
 absl::StatusOr<VersionInfo> PublishVersion(Cluster& cluster,
                                            const std::string& name,
                                            const PublishOptions& options);

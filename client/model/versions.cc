@@ -26,7 +26,9 @@ Result<T> VersionResult(const char* command, absl::StatusOr<T> result) {
   ErrorDetails details;
   details.message = std::string(result.status().message());
   details.action = absl::StrCat("model ", command);
-  details.hint = "see `paramo model versions` and docs/serve/versions.md";
+  details.hint = absl::IsPermissionDenied(result.status())
+                     ? "docs/operate/security.md explains who may do what"
+                     : "see `paramo model versions` and docs/serve/versions.md";
   return Status(static_cast<Code>(result.status().code()), std::move(details));
 }
 

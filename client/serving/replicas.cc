@@ -320,7 +320,8 @@ std::vector<ServingStatus> Replicas::FetchStatus(
                  .problem = status.ok() ? reply.problem() : ToString(status),
                  .memory_bytes = reply.memory_bytes(),
                  .disk_bytes = reply.disk_bytes(),
-                 .rows_read = reply.rows_read()};
+                 .rows_read = reply.rows_read(),
+                 .code = static_cast<Code>(status.code())};
   }
   return result;
 }

@@ -49,7 +49,9 @@ absl::Status CheckStoreLocation(const StoreLocations& allowed,
   }
   return absl::PermissionDeniedError(
       absl::StrCat(Printable(normal), " is outside --snapshot-locations (",
-                   absl::StrJoin(allowed, ", "), ")"));
+                   absl::StrJoin(allowed, ", "),
+                   "); use one of those stores, or add this one to that flag "
+                   "of the coordinator and of the servers that have it"));
 }
 
 absl::StatusOr<std::unique_ptr<BlobStore>> OpenAllowedStore(

@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "absl/functional/function_ref.h"
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "common/base/log.h"
@@ -107,6 +108,7 @@ std::string AddressAndName(const v1::Server& server) {
 }
 
 Result Servers(const Observation& seen) {
+  Names denying;
   Names unreachable;
   Names silent;
   Names down;
@@ -125,7 +127,10 @@ Result Servers(const Observation& seen) {
     // A stall explains the silence, and ServerProgress reports it.
     if (IsStalled(server)) continue;
     const Process* asked = FindServer(seen.processes, server);
-    if (server.out_of_reach() || (asked != nullptr && asked->unreachable)) {
+    if (!server.out_of_reach() && asked != nullptr && DeniesObserver(*asked)) {
+      denying.push_back(AddressAndName(server));
+    } else if (server.out_of_reach() ||
+               (asked != nullptr && asked->unreachable)) {
       unreachable.push_back(AddressAndName(server));
     } else if (asked != nullptr && !asked->status.ok()) {
       silent.push_back(AddressAndName(server));
@@ -135,6 +140,11 @@ Result Servers(const Observation& seen) {
   AddProblem(finding, Verdict::kBad, "up but unreachable", unreachable,
              "check that they are not paused or stuck, then their --listen, "
              "--advertise and any firewall");
+  AddProblem(finding, Verdict::kBad, "PERMISSION_DENIED for this client",
+             denying,
+             "without TLS, start the servers with the same --allow-group or "
+             "--insecure-listen as the coordinator; with TLS, check this "
+             "client's certificate");
   const double duplicates =
       HighestMetric(seen, "paramo_coordinator_duplicate_servers");
   AddProblem(finding, Verdict::kCare, "duplicates refused",
@@ -463,8 +473,12 @@ Result IncompleteBackups(const Observation& seen) {
 
 Result Schedules(const Observation& seen) {
   Names failing;
+  bool is_store_refused = false;
   for (const v1::ScheduleStatus* status : seen.schedules) {
     if (status->last_error().empty()) continue;
+    // A schedule keeps only the text of its error.
+    is_store_refused |=
+        absl::StrContains(status->last_error(), "--snapshot-locations");
     failing.push_back(absl::StrCat(status->schedule().name(), " (",
                                    Printable(status->last_error()), ")"));
   }
@@ -475,8 +489,11 @@ Result Schedules(const Observation& seen) {
   Finding finding = Good("none is failing");
   AddProblem(
       finding, Verdict::kCare, "snapshot schedules failing", failing,
-      "see `paramo snapshot schedules`; for an error of the store, check "
-      "its free space and the credentials, on the servers too");
+      is_store_refused
+          ? "add the store to --snapshot-locations, or repeat `paramo snapshot "
+            "schedule` with an allowed store"
+          : "see `paramo snapshot schedules`; for an error of the store, check "
+            "its free space and the credentials, on the servers too");
   return finding;
 }
 

@@ -34,7 +34,7 @@ Answers CollectAnswers(const v1::ClusterState& state,
                            leader != processes.end() && !HasUnheard(*leader);
   for (const v1::Server& server : state.servers()) {
     const Process* process = FindServer(processes, server);
-    if (process == nullptr) continue;
+    if (process == nullptr || DeniesObserver(*process)) continue;
     (process->status.ok() ? answers.answered : answers.failed)
         .insert(server.id());
     if (process->unreachable || absl::IsUnavailable(process->status)) {
@@ -85,6 +85,10 @@ ShardService CorrectService(ShardService service, const v1::Shard& shard,
 }
 
 }  // namespace
+
+bool DeniesObserver(const Process& server) {
+  return server.unreachable && absl::IsPermissionDenied(server.status);
+}
 
 const char* ShardServiceName(ShardService service) {
   constexpr const char* kServiceNames[] = {

@@ -22,6 +22,10 @@ enum class ShardService {
   kWaiting,         // the primary answers, but does not serve the shard
 };
 
+// Whether the server denies every request of the observer. It may well serve
+// other clients.
+bool DeniesObserver(const Process& server);
+
 // The state as `paramo shard list` shows it, such as "primary down".
 const char* ShardServiceName(ShardService service);
 

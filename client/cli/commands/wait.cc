@@ -18,6 +18,7 @@
 #include "client/core/control/control.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/health/shard_service.h"
 #include "common/tls/credentials.h"
 #include "common/tls/flags.h"
 #include "paramo/serving.h"
@@ -88,6 +89,10 @@ int AwaitGoal(const std::string& goal, absl::Duration timeout,
 absl::Status CheckHealthy(client::Control& control, bool allows_care) {
   PARAMO_ASSIGN_OR_RETURN(const auto state, control.State(kStatsTime));
   const ClusterHealth checked = FetchHealth(control, *state, kStatsTime);
+  for (const health::Process& process : checked.processes) {
+    if (!health::DeniesObserver(process)) continue;
+    return Annotate(process.status, "server " + process.address);
+  }
   const std::vector<health::Finding> problems =
       health::Problems(checked.findings);
   if (problems.empty() ||
@@ -96,13 +101,20 @@ absl::Status CheckHealthy(client::Control& control, bool allows_care) {
   }
   const health::Finding& worst = problems.front();
   return NotYet("health is ", health::VerdictName(worst.verdict), ": ",
-                worst.found, "; ", worst.advice);
+                worst.found, "; ", worst.advice,
+                worst.verdict == health::Verdict::kCare
+                    ? "; to go on anyway, add --allow-care"
+                    : "");
 }
 
 absl::Status CheckServed(const Replicas& replicas, uint64_t version) {
   for (const ServingStatus& one : replicas.FetchStatus()) {
     if (one.version == version) continue;
     const std::string problem = Printable(one.problem, 512);
+    if (one.code == Code::kPermissionDenied) {
+      return absl::PermissionDeniedError(
+          absl::StrCat(one.address, ": ", problem));
+    }
     if (one.model.empty()) {
       return NotYet(one.address,
                     " does not answer; --serving takes the --listen address of "

@@ -104,6 +104,7 @@ struct ServingStatus {
   uint64_t memory_bytes = 0;
   uint64_t disk_bytes = 0;
   uint64_t rows_read = 0;
+  Code code = Code::kOk;  // of the request for this status
 };
 
 // Each call reads one version. Calls take turns among the replicas, and move on

@@ -177,7 +177,8 @@ void Acceptor::Refuse(Counter& reason, absl::string_view why,
   const absl::Duration now = SteadyClock().Now();
   if (now - last_complaint_ < kComplaintPeriod) return;
   last_complaint_ = now;
-  LogWarning("refused a connection of %s: %s", Text(from), why);
+  LogWarning("%srefused a connection of %s: %s",
+             &reason == &other_user_ ? "audit: " : "", Text(from), why);
 }
 
 Connections::Limits WithinDescriptors(Connections::Limits limits) {

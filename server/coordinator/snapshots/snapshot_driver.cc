@@ -2,6 +2,7 @@
 
 #include <unistd.h>
 
+#include <algorithm>
 #include <set>
 #include <string>
 #include <utility>
@@ -48,10 +49,17 @@ absl::Status ValidateRequest(const v1::CreateSnapshotRequest& request) {
 // The cluster writes with its own access, which reaches its data directories.
 absl::Status CheckCallerMayUse(const tls::Identity& caller,
                                const StoreLocations& locations,
-                               const std::string& url) {
-  if (!locations.empty() || caller.role != tls::kTrainer) {
-    return CheckStoreLocation(locations, url);
+                               const v1::CreateSnapshotRequest& request) {
+  const bool lacks_list = locations.empty() && caller.role == tls::kTrainer;
+  std::string url = request.url();
+  if (!lacks_list && CheckStoreLocation(locations, url).ok()) {
+    return absl::OkStatus();
   }
+  // A refusal names the store that the user gave, not a model's folder in it.
+  if (!FindPublishedModel(request).empty()) {
+    url.resize(std::max<size_t>(url.rfind("/models/"), 1));
+  }
+  if (!lacks_list) return CheckStoreLocation(locations, url);
   return absl::PermissionDeniedError(absl::StrCat(
       "a trainer may write snapshots and versions only to stores that the "
       "operator has allowed; start the coordinator with a --snapshot-locations "
@@ -199,7 +207,7 @@ absl::Status SnapshotDriver::Submit(const tls::Identity& caller,
                                     const v1::CreateSnapshotRequest& request,
                                     v1::SnapshotProgress* progress) {
   PARAMO_RETURN_IF_ERROR(ValidateRequest(request));
-  PARAMO_RETURN_IF_ERROR(CheckCallerMayUse(caller, locations_, request.url()));
+  PARAMO_RETURN_IF_ERROR(CheckCallerMayUse(caller, locations_, request));
   const std::string url = StoreKey(request.url());
   MutexLock lock(mu_);
   if (Task* task = FindRequest(request.request_id())) {

@@ -11,6 +11,7 @@ import subprocess
 
 import numpy as np
 import pytest
+from support.storage_cluster import StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -103,6 +104,19 @@ def test_a_flag_shares_a_cluster(tmp_path, flag):
         assert not is_refused(server)
 
 
+def test_servers_that_deny_a_user_are_not_called_unreachable(tmp_path):
+    with StorageCluster(tmp_path, coordinator_flags=[GROUP]) as nodes:
+        nodes.start()
+        address = f"--address={nodes.address}"
+        shown = run_as_other_user("status", address).stdout
+        assert "PERMISSION_DENIED" in shown and "--allow-group" in shown
+        assert "unreachable" not in shown and "does not answer" not in shown
+        waited = run_as_other_user("wait", "cluster", address)
+        assert waited.returncode == 1 and "--allow-group" in waited.stderr
+        assert "audit: refused" in nodes.output("server-1")
+        assert nodes.cli("status")["servers"][0]["host"]
+
+
 @pytest.mark.parametrize("flags", [[], [GROUP]])
 def test_a_serving_process_checks_both_ports(tmp_path, processes, flags):
     ports = []
@@ -123,6 +137,10 @@ def test_a_serving_process_checks_both_ports(tmp_path, processes, flags):
 
     wait_until(lambda: all(map(listens, ports)))
     assert is_refused(lookups) == is_refused(scores) == (not flags)
+    if not flags:
+        done = run_as_other_user("wait", "version", "1", f"--serving={lookups}")
+        assert done.returncode == 1 and "PERMISSION_DENIED" in done.stderr
+        assert "does not answer" not in done.stderr
 
 
 def test_gossip_peers_belong_to_one_user():

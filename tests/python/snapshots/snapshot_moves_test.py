@@ -1,15 +1,18 @@
 """Snapshots finish while shards are moved and servers are restarted."""
 
 import re
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support import worker_runs
 from support.snapshots import contents, train
-from support.storage_cluster import StorageCluster
+from support.storage_cluster import CLI_PERIOD, StorageCluster
 from support.tls import TlsCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
+from paramo.local import binary
 
 # The coordinator has cut, and has yet to ask for the servers' results.
 CUT = "coordinator.snapshot.cut"
@@ -97,3 +100,44 @@ def test_a_trainer_writes_only_to_stores_that_were_allowed(tmp_path):
                 trainer.snapshot("s", store, tables="t")
             assert not list(store.glob("*"))
             assert admin.snapshot("s", store).rows == 1
+
+
+@pytest.mark.parametrize("flags", [[], ["--snapshot-locations=/allowed"]])
+def test_a_day_is_refused_its_store_before_it_trains(
+    tmp_path, monkeypatch, flags
+):
+    monkeypatch.chdir(tmp_path)
+    rows = "".join(f"{i % 2},{i % 50}\n" for i in range(1000))
+    (tmp_path / "day.csv").write_text("y,user\n" + rows)
+    store = tmp_path / "versions"
+    worker_runs.write_job(
+        {"format": "csv", "file": "day.csv"}, release={"store": str(store)}
+    )
+    with TlsCluster(tmp_path / "cluster", *flags) as secure:
+        secure.start()
+        monkeypatch.setenv("PARAMO_ADDRESS", secure.address)
+        certificate = f"--tls-dir={secure.tls_dir('trainer')}"
+        error = worker_runs.run(worker_runs.JOB, certificate, status=1)[1]
+        assert "--snapshot-locations" in error and str(store) in error
+        assert "/models/" not in error
+        with secure.connect("admin") as admin:
+            assert "daily.weight" not in {x["name"] for x in admin.tables()}
+
+
+def test_a_schedule_outside_the_locations_gets_that_advice(tmp_path):
+    def wait(*flags):
+        command = [binary("paramo"), "wait", "cluster", "--timeout=0"]
+        command += [f"--address={nodes.address}", *flags]
+        return subprocess.run(command, capture_output=True, text=True)
+
+    with StorageCluster(tmp_path / "cluster", shards=1) as nodes:
+        nodes.start()
+        nodes.cli(
+            "snapshot", "schedule", "s", f"--to={tmp_path}/a", "--every=1s"
+        )
+        nodes.terminate("coordinator")
+        nodes.start_coordinator(f"--snapshot-locations={tmp_path}/b")
+        advice = "add the store to --snapshot-locations"
+        wait_until(lambda: advice in wait().stderr, period=CLI_PERIOD)
+        assert "add --allow-care" in wait().stderr
+        assert wait("--allow-care").returncode == 0
