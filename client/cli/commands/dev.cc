@@ -74,6 +74,10 @@ std::string FormatReopenCommand(const DevOptions& options,
   }
   if (cluster.port != 0) command += " --listen " + options.listen;
   if (cluster.tls) command += " --tls";
+  if (!cluster.users.group.empty()) {
+    command += " --allow-group " + ShellWord(cluster.users.group);
+  }
+  if (cluster.users.everyone) command += " --insecure-listen";
   return command;
 }
 

@@ -79,7 +79,8 @@ def test_the_printed_command_reopens_the_tables_after_a_hangup(
         )
         return dev, address, command
 
-    dev, address, command = start(DEV)
+    dev, address, command = start([*DEV, "--allow-group=0"])
+    assert command.endswith(" --allow-group 0")
     with paramo.connect(address) as cluster:
         cluster.table("users", dim=2).assign([1], [[1, 2]])
     dev.send_signal(signal.SIGHUP)
