@@ -122,7 +122,7 @@ class Team:
 
     def write_together(self, table: str, task: Task) -> bool:
         """As `write_once`, for a change that every worker must follow. Returns
-        False, without running `task`, if a live worker has not made the call."""
+        False, without running `task`, if a live worker omits the call."""
         if has_all := self.load_together():
             self.write_once(table, task)
         return has_all

@@ -187,7 +187,7 @@ def _entries(
                 "split its rows",
                 "pass save_original_format=False",
             )
-        first = part.storage_offset() // rows.dim
+        first = int(part.storage_offset()) // rows.dim
         pieces = functools.partial(_pull, rows, first, first + len(part))
         entries[name] = tensor_file.Entry(
             _DTYPES[part.dtype], list(part.shape), part.nbytes, pieces

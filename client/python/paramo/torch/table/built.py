@@ -229,13 +229,13 @@ class BuiltRows(Source):
             self.values = torch.empty(
                 self.shape, dtype=self.dtype, device=self.device
             )
-            tensor.real().copy_(values)
+            tensor.in_memory().copy_(values)
         elif tensor.is_contiguous() and tensor.has_whole_rows():
             keys = torch.arange(first, end, device="cpu")
             self.write(keys, values.reshape(len(keys), -1))
         else:
             self.allocate()
-            tensor.real().copy_(values)
+            tensor.in_memory().copy_(values)
 
     def _keep_others(self, tensor: BuiltTensor) -> bool:
         """Draws the rows outside a view, such as the padding row, and returns
@@ -315,7 +315,7 @@ class BuiltTensor(Virtual):
             return super().__torch_dispatch__(func, types, args, kwargs)
         args, kwargs = private.tree_map_only(
             BuiltTensor,
-            lambda x: x.real() if _is_allocated(x) else x,
+            lambda x: x.in_memory() if _is_allocated(x) else x,
             (args, kwargs or {}),
         )
         return func(*args, **kwargs)
@@ -356,7 +356,7 @@ class BuiltTensor(Virtual):
         own = self.shape, self.stride(), self.storage_offset()
         return own == (other.shape, other.stride(), other.storage_offset())
 
-    def real(self) -> Tensor:
+    def in_memory(self) -> Tensor:
         """Returns this view of the rows, after allocating them if needed."""
         self.source.allocate()
         assert self.source.values is not None
@@ -364,14 +364,14 @@ class BuiltTensor(Virtual):
 
     def allocate(self) -> None:
         """Becomes an ordinary tensor or parameter, and keeps its identity."""
-        self._become(self.real())
+        self._become(self.in_memory())
 
     def data_ptr(self) -> int:
         """safetensors would read from a null pointer."""
         return self._memory().data_ptr()
 
     def share_memory_(self) -> Tensor:
-        self._memory().share_memory_()  # type: ignore[no-untyped-call]
+        self._memory().share_memory_()
         return self
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Tensor:
@@ -395,7 +395,7 @@ class BuiltTensor(Virtual):
     def _memory(self) -> Tensor:
         if self.source.values is None:
             raise self.source.too_large(len(self))
-        return self.real()
+        return self.in_memory()
 
     def _become(self, value: Tensor) -> None:
         kind = nn.Parameter if isinstance(self, nn.Parameter) else Tensor

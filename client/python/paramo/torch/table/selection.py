@@ -93,7 +93,7 @@ def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
     """Returns the reason why an embedding cannot be a table, if it has one."""
     if has_forward(module):
         return f"{type(module).__name__} has its own forward"
-    weight = dict(module.named_parameters(recurse=False)).get("weight")
+    weight: Any = dict(module.named_parameters(recurse=False)).get("weight")
     if type(weight) not in (nn.Parameter, BuiltTensor):
         return "its weight is not an ordinary parameter"
     if taken := [x for x in _TABLE_ATTRIBUTES if hasattr(module, x)]:
