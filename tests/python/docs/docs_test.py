@@ -229,6 +229,29 @@ def test_the_daily_guide_undoes_a_day_under_ddp(terminal, address):
     assert len(paramo.SnapshotStore(terminal.directory / "rows").list()) == 2
 
 
+def test_the_language_model_gains_from_its_table_and_keeps_it(terminal):
+    require("transformers")
+    page = guide("language_model").replace("steps = 300", "steps = 50")
+    page = page.replace("read(unseen)", "read(unseen)[::8]")
+    module, *steps = blocks(page)
+    (terminal.directory / module.title).write_text(module.code)
+    terminal.env["PATH"] = f"{BUILD / 'bin'}:{os.defpath}"
+
+    trained, generated, loaded = (
+        terminal.start_python(f"__import__('sys').path.append('')\n{x.code}")()
+        for x in steps
+        if x.language == "python"
+    )
+
+    loss = re.compile(r"\d\.\d{3}")
+    shown = steps[1].code + steps[-1].code
+    assert loss.sub("N", trained + loaded) == loss.sub("N", shown)
+    without, with_table, *again = map(float, loss.findall(trained + loaded))
+    assert with_table < without - 0.1
+    assert again == pytest.approx([with_table] * 2, abs=0.0015)
+    assert re.fullmatch(r"b.raise Val.{10,}\n", generated)
+
+
 def test_serving_examples_run_after_the_cluster_stops(terminal):
     require("torch")
     with PatientCluster(shards=2) as cluster:
