@@ -14,7 +14,13 @@ from paramo.rules import Constant, Zeros
 from paramo.table import RowLimits, Table
 from paramo.torch import callers
 from paramo.torch.messages import invalid, warn
-from paramo.torch.table import loaded_rows, row_ages, snapshots, unsaved
+from paramo.torch.table import (
+    loaded_rows,
+    row_ages,
+    row_order,
+    snapshots,
+    unsaved,
+)
 from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Load
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.saved_table import Part, SavedTable
@@ -79,7 +85,7 @@ def save_rows(rows: Rows, metadata: dict[str, Any]) -> dict[str, Any]:
     if loaded_rows.limits_of(rows).max_rows:
         metadata["stored_keys"] = row_ages.newest_first(rows.source(), keys)
     if (ids := dense_keys(rows, keys)) is not None:
-        return {"weight": rows.pull(ids)}
+        return {"weight": _fill(rows, ids, keys, values)}
     seed = torch.tensor(rows.seed % 2**63, device="cpu")
     entries = {"keys": keys, "values": values, "seed": seed}
     if rows.spec.is_bounded:  # `attach` gets a module that lacks the option
@@ -223,8 +229,13 @@ def replace_rows(
     rows: Rows, keys: Tensor, values: Tensor, newest_first: Tensor | None = None
 ) -> None:
     """Makes these the only stored rows; see `row_ages` for the order."""
-    keys, order = keys.cpu().sort()
-    values = values.detach().cpu().float()[order]
+    keys = keys.cpu().contiguous()
+    values = values.detach().cpu().float()
+    # Staged rows must be a copy, and so must those of a table's own weight.
+    can_borrow = rows.loads_in_place and type(values) is Tensor
+    if not (can_borrow and (keys[:-1] < keys[1:]).all()):
+        keys, order = keys.sort()
+        values = values[order]
     rows.local.note_write(keys, values)
     if not rows.loads_in_place:
         return rows.stage((keys, values))
@@ -259,6 +270,20 @@ def _exceeds_inline(rows: Rows) -> bool:
         return False
     sizes = itertools.accumulate(x.values.nbytes for x in rows.table.scan())
     return not all(map(fits_inline, sizes))
+
+
+def _fill(rows: Rows, ids: Tensor, keys: Tensor, values: Tensor) -> Tensor:
+    """Returns the rows of all `ids`, given the result of `Rows.stored`."""
+    # A state dict must not share the staged rows, or mix two served versions.
+    if rows.local.staged is not None or rows.is_served:
+        return rows.pull(ids)
+    if len(keys) == len(ids):
+        return values
+    is_missing = torch.ones_like(ids, dtype=torch.bool).index_fill(0, keys, 0)
+    parts = [values.numpy(), rows.pull(missing := ids[is_missing]).numpy()]
+    places = torch.cat([keys, missing]).numpy()
+    weight = row_order.scatter(parts, places, (len(ids), rows.dim))
+    return torch.from_numpy(weight)
 
 
 def _load_inline(
@@ -321,13 +346,10 @@ def _has_rows(table: Table, keys: Tensor, values: Tensor) -> bool:
     """Whether the table stores exactly these rows, which are sorted by key."""
     count = 0
     for batch in table.scan():
-        found = torch.from_numpy(batch.keys.view("int64"))
-        count += len(found)
-        if count > len(keys):
-            return False
-        at = torch.searchsorted(keys, found).clamp(max=len(keys) - 1)
+        count += len(batch.keys)
+        at, is_found = row_order.find(keys, batch.keys)
         stored = torch.from_numpy(batch.values)
-        if not (keys[at].equal(found) and values[at].equal(stored)):
+        if not (is_found.all() and values.index_select(0, at).equal(stored)):
             return False
     return count == len(keys)
 
@@ -346,11 +368,10 @@ def _assign_all(
 
     def delete_others() -> None:
         for batch in table.scan():
-            found = torch.from_numpy(batch.keys.view("int64"))
-            others = key_array(found[~torch.isin(found, keys)])
+            others = batch.keys[~row_order.find(keys, batch.keys)[1].numpy()]
             if keeps_moments and len(others):
                 loaded_rows.reset_values(table, others)
-            else:
+            elif len(others):
                 table.delete(others)
 
     mark.begin()

@@ -10,11 +10,13 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from paramo.table import RowLimits, Table
 from paramo.torch.messages import invalid
 from paramo.torch.table import (
     checkpoint,
     loaded_rows,
     row_ages,
+    row_order,
     snapshots,
     templates,
     translate,
@@ -181,51 +183,68 @@ def _read(rows: Rows) -> dict[str, Tensor] | None:
         size += batch.values.nbytes
         if not checkpoint.fits_inline(size):
             return None
-    state = {
-        name: torch.from_numpy(np.concatenate([x[name] for x in batches]))
-        for name in ("keys", "step", *table.slots)
-        if batches
-    }
-    # Adam counts steps per row, which PyTorch's format cannot hold.
-    if state and not rows.pusher.has_own_rule and not state["step"].any():
-        if (ids := checkpoint.dense_keys(rows, state["keys"])) is not None:
-            slots = table.read(ids).state
-            shape = torch.Size([len(ids), rows.dim])
-            state = translate.to_torch(
-                table.rule, table.rule_params, slots, shape
-            )
+    state = _join(rows, batches) if batches else {}
     pusher = rows.pusher
     return pusher.step_count.saved(state) if pusher.has_sparse_adam else state
+
+
+def _join(rows: Rows, batches: list[dict[str, Any]]) -> dict[str, Tensor]:
+    def joined(name: str) -> Tensor:
+        return torch.from_numpy(np.concatenate([x[name] for x in batches]))
+
+    table = rows.source()
+    keys = joined("keys")
+    steps = joined("step")
+    ids = checkpoint.dense_keys(rows, keys)
+    # Adam counts steps per row, which PyTorch's format cannot hold.
+    if ids is None or rows.pusher.has_own_rule or steps.any():
+        slots = {name: joined(name) for name in table.slots}
+        return {"keys": keys, "step": steps, **slots}
+    dense = {"step": steps.numpy()}
+    for name, width in table.slots.items():  # zero for a missing row
+        parts = [x[name] for x in batches]
+        dense[name] = row_order.scatter(parts, keys.numpy(), (len(ids), width))
+    shape = torch.Size([len(ids), rows.dim])
+    return translate.to_torch(table.rule, table.rule_params, dense, shape)
 
 
 def _write(rows: Rows, state: dict[str, Any]) -> None:
     table = rows.source()
     if rows.pusher.has_sparse_adam:
         state = rows.pusher.step_count.load(state)
-    keeps_ages = table._limits().max_rows > 0
-    for keys, values, old in table.scan(state=True):
-        zeros = {x: np.zeros_like(old[x]) for x in ("step", *table.slots)}
-        if keeps_ages:  # an assign makes a row the newest of its second
-            chosen = loaded_rows.has_moments(table, old) | (old["step"] > 0)
-            zeros = row_ages.counters_of(table, old) | zeros
-            zeros = {name: x[chosen] for name, x in zeros.items()}
-            keys = keys[chosen]
-            values = values[chosen]
-        table.assign(keys, values, zeros)
+    if not state:
+        return _zero(table, torch.arange(0, device="cpu"))
     if "keys" in state:
         ids = state["keys"]
         slots = {
             name: translate.array(state[name].cpu())
             for name in ("step", *table.slots)
         }
-    elif state:
+    else:
         shape = next(v.shape for name, v in state.items() if name != "step")
         ids = torch.arange(shape[0], device="cpu")
-        ids, slots = loaded_rows.choose_moments(
-            rows, ids, translate.from_torch(table.rule, state, shape)
-        )
-    else:
-        return
-    if keeps_ages:
+        slots = {"step": 0} | translate.from_torch(table.rule, state, shape)
+    # Only a table without limits is sure to take all of the saved moments.
+    takes_all = table._limits() == RowLimits()
+    _zero(table, (ids if takes_all else ids[:0]).cpu().flatten().sort().values)
+    if "keys" not in state:
+        ids, slots = loaded_rows.choose_moments(rows, ids, slots)
+    if table._limits().max_rows:
         slots = row_ages.kept_counters(table, ids) | slots
     table.assign(translate.key_array(ids), rows.pull(ids).numpy(), slots)
+
+
+def _zero(table: Table, skipped: Tensor) -> None:
+    """Clears the moments of all rows but the `skipped`, [n], ascending."""
+    keeps_ages = table._limits().max_rows > 0
+    for keys, values, old in table.scan(state=keeps_ages):
+        chosen = ~row_order.find(skipped, keys)[1].numpy()
+        state: dict[str, Any] = {}
+        if keeps_ages:  # an assign makes a row the newest of its second
+            chosen &= loaded_rows.has_moments(table, old) | (old["step"] > 0)
+            counters = row_ages.counters_of(table, old)
+            state = {name: x[chosen] for name, x in counters.items()}
+        if count := int(chosen.sum()):
+            for name, width in table.slots.items():
+                state[name] = np.zeros((count, width), np.float32)
+            table.assign(keys[chosen], values[chosen], state | {"step": 0})
