@@ -21,6 +21,7 @@
 #include "paramo/cluster.h"
 #include "paramo/compression.h"
 #include "paramo/job.h"
+#include "paramo/key_plan.h"
 
 namespace py = pybind11;
 
@@ -55,6 +56,10 @@ std::shared_ptr<Call<PullPart>> PullCall(const py::list& parts) {
     }
     if (part.size() < 4) continue;
     const py::dict extra = part[3];
+    if (extra.contains("versions")) {
+      call->parts.back().Recording(extra["versions"].cast<RowVersions&>());
+      continue;
+    }
     call->parts.back().WithState(call->memory.WritableFloats(extra["slots"]),
                                  call->memory.Counters(extra["counters"]));
   }
@@ -292,6 +297,9 @@ void AdmitStep(const Handle& owner, const py::list& parts) {
 }  // namespace
 
 void BindCalls(py::module_& module) {
+  py::class_<RowVersions>(module, "RowVersions")
+      .def(py::init<>())
+      .def("matches", &RowVersions::Matches);
   py::class_<PendingStep>(module, "PendingStep")
       .def("wait_for_push",
            [](PendingStep& step) { return TupleOf(step.WaitForPush()); })

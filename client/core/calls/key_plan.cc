@@ -65,6 +65,10 @@ PullPart::PullPart(const KeyPlan& plan, std::span<float> rows)
 RowVersions::RowVersions()
     : shards_(std::make_shared<client::ShardVersions>()) {}
 
+bool RowVersions::Matches(const RowVersions& other) const {
+  return shards_->Matches(*other.shards_);
+}
+
 PullPart& PullPart::Recording(const RowVersions& row_versions) {
   versions = row_versions.shards_;
   return *this;

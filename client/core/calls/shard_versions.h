@@ -1,6 +1,7 @@
 // What a RowVersions points to.
 #pragma once
 
+#include <algorithm>
 #include <optional>
 #include <vector>
 
@@ -33,13 +34,30 @@ class ShardVersions {
     return oldest.lsn;
   }
 
+  // Whether both have noted the same shards, each in one and the same state.
+  bool Matches(ShardVersions& other) {
+    const std::vector<std::optional<Version>> own = Copy();
+    const auto is_mixed = [](const std::optional<Version>& version) {
+      return version.has_value() && version->is_mixed;
+    };
+    return !own.empty() && std::ranges::none_of(own, is_mixed) &&
+           own == other.Copy();
+  }
+
  private:
   struct Version {
     HistoryId history;
     Epoch epoch;
     Lsn lsn;
     bool is_mixed;  // LSNs of different epochs cannot be compared
+
+    friend bool operator==(const Version&, const Version&) = default;
   };
+
+  std::vector<std::optional<Version>> Copy() {
+    MutexLock lock(mu_);
+    return shards_;
+  }
 
   Mutex mu_;
   std::vector<std::optional<Version>> shards_ ABSL_GUARDED_BY(mu_);

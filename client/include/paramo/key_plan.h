@@ -93,6 +93,10 @@ class RowVersions {
  public:
   RowVersions();
 
+  // Whether two successful pulls have read the same shards, each in the same
+  // state. No row of any table on those shards has then changed between them.
+  bool Matches(const RowVersions& other) const;
+
  private:
   friend struct PullPart;
 

@@ -6,6 +6,7 @@ from typing import Any, Callable, Sequence
 # A fourth item is one of {"lr_scale": float}, {"delete": True} and
 # {"slots": float32, "counters": uint32}; the last makes a push an assign.
 # The first may also have a "compressor". KeyPlans and Lookups are parts too.
+# A pull with {"versions": RowVersions} records the states of its shards.
 _Part = tuple[Any, ...]
 # lsn, clock, applied, accumulated, dropped, rows_skipped, replicas
 _Ack = tuple[int, int, int, int, int, int, int]
@@ -51,6 +52,9 @@ class Mailbox:
     def write(self, slot: int, data: bytes) -> None: ...
     def read(self, slots: list[int]) -> dict[int, bytes]: ...
     def delete(self, slot: int) -> None: ...
+
+class RowVersions:
+    def matches(self, other: RowVersions) -> bool: ...
 
 class PendingPull:
     def report(self, done: Callable[[BaseException | None], None],

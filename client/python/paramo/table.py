@@ -7,6 +7,7 @@ from typing import Any, Iterator, Mapping, NamedTuple
 
 import numpy as np
 
+from paramo import _core
 from paramo.arrays import (Context, Keys, Rows, array_of, exclusions_of,
                            keys_of, out_of, rows_of)
 from paramo.connection import Ack as Ack
@@ -295,6 +296,14 @@ class Table:
         if self._cluster._has_joined():
             self.pull(self._cluster._core.key_per_shard(self._core),
                       deadline=deadline)
+
+    def _fetch_versions(self) -> _core.RowVersions:
+        """Returns the states of all shards. It waits as a pull does."""
+        keys = self._cluster._core.key_per_shard(self._core)
+        part, _ = self._pull_part(np.array(keys, np.uint64), None)
+        versions = _core.RowVersions()
+        self._cluster._pull([(*part, {"versions": versions})], None)
+        return versions
 
     def _pull_part(self, keys: Any, out: Any) -> tuple[tuple[Any, Keys, Rows],
                                                        Rows]:

@@ -46,6 +46,8 @@ class Owner(Protocol):
 
     def pull(self, keys: Tensor, for_write: bool = False) -> Tensor: ...
 
+    def pull_shared(self, keys: Tensor) -> Tensor: ...
+
     def write(
         self, keys: Tensor, values: Tensor, result: Result | None = None
     ) -> None: ...
@@ -80,6 +82,12 @@ class TableRows(TableSource):
         return rows
 
     def read(self, keys: Tensor, for_write: bool = False) -> Tensor:
+        return self._read(keys, lambda: self.rows.pull(keys, for_write))
+
+    def read_shared(self, keys: Tensor) -> Tensor:
+        return self._read(keys, lambda: self.rows.pull_shared(keys))
+
+    def _read(self, keys: Tensor, pull: Callable[[], Tensor]) -> Tensor:
         if self._copy is not None:
             return self._copy[keys]
         rows = self.rows
@@ -91,7 +99,7 @@ class TableRows(TableSource):
             )
         Link(rows.cluster).settle()  # completes the steps in flight
         handle = rows.gradient.handle
-        return rows.pull(keys, for_write).to(handle.device, handle.dtype)
+        return pull().to(handle.device, handle.dtype)
 
     def write(self, keys: Tensor, rows: Tensor) -> None:
         if self._copy is None:

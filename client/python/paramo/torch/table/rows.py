@@ -22,6 +22,7 @@ from paramo.torch.messages import invalid, table_replaced, warn, warn_resumed
 from paramo.torch.table import translate, upload
 from paramo.torch.table.checks import RowChecks
 from paramo.torch.table.gradient import RowGradient, Sparse
+from paramo.torch.table.kept_rows import KeptRows
 from paramo.torch.table.local_rows import LocalRows
 from paramo.torch.table.marks import Marks, WriteCheck, mark_uploads
 from paramo.torch.table.pusher import Pusher
@@ -107,6 +108,7 @@ class Rows:
         target = Target(cluster, spec, options)
         self.target = target
         self.local = LocalRows()
+        self._kept = KeptRows()
         self.pusher = Pusher(rule, StepCount(cluster, lambda: target.name))
         self.gradient = RowGradient(TableRows(self))
         self.checks = RowChecks(spec.declared)
@@ -185,6 +187,7 @@ class Rows:
     def release(self, closes: bool = False) -> None:
         """Takes it from its optimizer."""
         self.owner = lambda: None
+        self._kept.clear()
         self.is_closed |= closes and self.spec.is_bounded
         if self.is_closed:  # the next start's `existing=` decides the moments
             self.checks.moments_loaded()
@@ -216,6 +219,7 @@ class Rows:
         self.write_check.check_step()
         self.checks.saved_rows.check_step()
         self._writes.steps += 1
+        self._kept.clear()
         self.was_resumed = self.was_loaded = False
         self.last_snapshot = None
 
@@ -385,6 +389,21 @@ class Rows:
                 raise table_replaced(self.name) from error
             raise
         return self.overlay(keys, torch.from_numpy(rows))
+
+    def pull_shared(self, keys: Tensor) -> Tensor:
+        """As `pull`, for consecutive keys. The result must not be changed."""
+        table = self.source()
+        local = self.local
+        if (
+            isinstance(table, Table)  # and not an attached version
+            and local.staged is None
+            and local.pending is None
+            and KeptRows.gains(len(keys), self.dim, self.cluster.shards)
+        ):
+            with contextlib.suppress(NotFound):  # `pull` names the cause
+                return self._kept.read(table, local.padding, keys, self.pull)
+        self._kept.clear()
+        return self.pull(keys)
 
     def overlay(self, keys: Tensor, rows: Tensor) -> Tensor:
         """Replaces pulled rows with those that only this process has."""

@@ -20,6 +20,10 @@ from paramo.torch.private import tree_leaves, tree_map_only
 BYTES_MAX = 1 << 30  # of the rows that one operator may cover
 
 aten: Any = torch.ops.aten
+# They change no argument, and their results share no memory with one.
+_PRODUCTS = {
+    x.default for x in (aten.mm, aten.addmm, aten.bmm, aten.mv, aten.addmv)
+}
 
 
 class Source:
@@ -36,6 +40,10 @@ class Source:
     def read(self, keys: Tensor, for_write: bool = False) -> Tensor:
         """Returns a copy of these rows, [n, dim]."""
         raise NotImplementedError
+
+    def read_shared(self, keys: Tensor) -> Tensor:
+        """As `read`, for consecutive keys. The result must not be changed."""
+        return self.read(keys)
 
     def write(self, keys: Tensor, rows: Tensor) -> None:
         raise NotImplementedError
@@ -293,7 +301,10 @@ def _run_on_copies(func: Any, args: Any, kwargs: Any) -> Any:
         if not source.fits(end - first):
             raise source.too_large(end - first)
         keys = torch.arange(first, end, device="cpu")
-        rows = source.read(keys, source in changes)
+        if func in _PRODUCTS:
+            rows = source.read_shared(keys)
+        else:
+            rows = source.read(keys, source in changes)
         copies |= {id(x): x._within(rows, first) for x in tensors}
         if source in changes:
             pending.append((source, keys, rows.clone(), rows))
