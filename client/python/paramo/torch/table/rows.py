@@ -19,7 +19,7 @@ from paramo.rules import Initializer, Rule
 from paramo.table import Table
 from paramo.table_batch import Edits, have_rows
 from paramo.torch.messages import invalid, table_replaced, warn, warn_resumed
-from paramo.torch.table import translate, upload
+from paramo.torch.table import row_order, translate, upload
 from paramo.torch.table.checks import RowChecks
 from paramo.torch.table.gradient import RowGradient, Sparse
 from paramo.torch.table.kept_rows import KeptRows
@@ -417,16 +417,14 @@ class Rows:
             table = self.local.pending.table()
         elif self.local.staged is not None:
             return self.local.staged
-        keys = [torch.empty(0, dtype=torch.int64, device="cpu")]
-        values = [torch.empty(0, self.dim, dtype=torch.float32, device="cpu")]
+        batches = []
         for batch in table.scan():
             bytes_max -= batch.values.nbytes
             if bytes_max < 0:
                 return None
-            keys.append(torch.from_numpy(batch.keys.view("int64")))
-            values.append(torch.from_numpy(batch.values))
-        ordered, order = torch.cat(keys).sort()
-        return ordered, self.overlay(ordered, torch.cat(values)[order])
+            batches.append(batch)
+        keys, values = row_order.sort(batches, self.dim)
+        return keys, self.overlay(keys, values)
 
     def stage(self, loaded: Sparse | SavedTable) -> None:
         """Keeps loaded rows, sorted by key, until an optimizer creates the
