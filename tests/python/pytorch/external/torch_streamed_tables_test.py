@@ -9,6 +9,7 @@ from unittest import mock
 
 import paramo
 import pytest
+from support.jobs import run_workers
 from support.rank_pool import RankPool
 
 torch = pytest.importorskip("torch", minversion="2.7")
@@ -241,6 +242,28 @@ def test_an_interrupted_load_is_repeated_for_all_tables(
         model.save_pretrained(tmp_path / "saved")
     assert isinstance(model.get_input_embeddings(), remote.Embedding)
     assert_same(tmp_path / "saved", trained)
+
+
+def test_peers_do_not_repeat_a_failed_import(address, name, base, tmp_path):
+    def work(cluster, number):
+        options = {"dense": "servers", "sync": paramo.Async(), "workers": 3}
+        try:
+            with distribute(models[number], cluster, name, **options):
+                return models[number].get_submodule(TABLE).weight.clone()
+        except paramo.ParamoError as error:
+            return str(error)
+
+    bad = edited(base, tmp_path / "bad", spoil)
+    models = [load(bad) for _ in range(3)]
+    errors = run_workers(address, 3, work)
+    assert sum("NaN" in x for x in errors) == 1
+    assert sum("restart all workers" in x for x in errors) == 2
+    models = [load(base) for _ in range(3)]
+    expected = Plain.from_pretrained(base).get_submodule(TABLE).weight
+    plain = paramo._core.import_parts
+    with mock.patch.object(paramo._core, "import_parts", wraps=plain) as calls:
+        assert all(map(expected.equal, run_workers(address, 3, work)))
+    assert calls.call_count == 1
 
 
 def test_a_half_loaded_table_neither_trains_nor_is_saved(start, base, tmp_path):

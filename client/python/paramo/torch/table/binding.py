@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import collections
-from collections.abc import Collection, Mapping
+import time
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
-from paramo.errors import SchemaMismatch
+from paramo.errors import FailedPrecondition, SchemaMismatch
 from paramo.internal import Link
 from paramo.table import Table
 from paramo.table_batch import have_rows
@@ -22,6 +23,8 @@ from paramo.torch.table.target import check_options
 from paramo.torch.table.translate import Group
 from paramo.torch.team import team_of
 
+_IMPORT_POLL_SECONDS = 0.5
+
 
 def bind(optimizer: Optimizer, groups: Mapping[Rows, Group]) -> None:
     """Creates the tables, which have one connection. All workers call this."""
@@ -32,12 +35,16 @@ def bind(optimizer: Optimizer, groups: Mapping[Rows, Group]) -> None:
     team = team_of(cluster)
     unbound = list(new)
     if team.is_rejoining:
-        _join(cluster, {x: new.pop(x) for x in unbound if x.target.find()})
+        found = {x: new.pop(x) for x in unbound if x.target.find()}
+        if not team.is_leader and (member := Link(cluster).shared):
+            _await_imports(found, member.job._timeout)
+        _join(cluster, found)
     if new:
         team.once(lambda: _create(cluster, new))
     # Another worker has created these.
     if not (others := [rows for rows in unbound if rows.table is None]):
         return
+    _await_imports(others, 0)
     large = [x for x in others if upload.is_large(x, moments[x])]
     if large and team.has_lost_worker():  # it may not have finished
         _join(cluster, {rows: moments[rows] for rows in others})
@@ -51,6 +58,32 @@ def bind(optimizer: Optimizer, groups: Mapping[Rows, Group]) -> None:
             rows.local.clear()
             rows.is_preloaded = False
             rows.write_check.note(marks, rows.name)
+
+
+def _await_imports(tables: Iterable[Rows], seconds: float) -> None:
+    """Leaves rows in files to the leader. If each peer repeated an interrupted
+    import, the slower ones would overwrite the first steps of the others."""
+    deadline = time.monotonic() + seconds
+    for rows in tables:
+        while rows.local.files and not _is_imported(rows):
+            if time.monotonic() >= deadline:
+                raise FailedPrecondition(
+                    "rank 0 has not finished importing the pretrained rows",
+                    action=f"load table {rows.name}",
+                    table=rows.name,
+                    hint="see that worker's error, and restart all workers, "
+                    "which repeats the import",
+                )
+            time.sleep(_IMPORT_POLL_SECONDS)
+        rows.local.files = None
+
+
+def _is_imported(rows: Rows) -> bool:
+    """An import has its mark before its first row, so the rows come first."""
+    table = rows.target.find()
+    if table is None or not have_rows([table])[0]:
+        return False
+    return not Marks(rows.cluster).is_uploading(rows.name)
 
 
 def _join(cluster: Cluster, moments: Mapping[Rows, Any]) -> None:
