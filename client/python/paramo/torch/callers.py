@@ -97,6 +97,12 @@ def trainer_saves_checkpoint() -> bool:
     return bool(_arguments_of("transformers.trainer", "_save_checkpoint"))
 
 
+def init_edits_its_draw() -> bool:
+    """Whether a function of `nn.init` runs that changes the values that it has
+    drawn. PyTorch lets no tensor intercept these functions."""
+    return bool(_arguments_of(nn.init.__name__, "trunc_normal_", "sparse_"))
+
+
 def scaler_in_step() -> tuple[Any, Any] | None:
     """Returns the `GradScaler` whose `step` is running, and its optimizer."""
     call = _arguments_of(torch.amp.GradScaler.__module__, "step")

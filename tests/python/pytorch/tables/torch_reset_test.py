@@ -395,6 +395,67 @@ def test_a_restart_resets_only_before_an_epoch(
     assert len(ignored) == len(recwarn) == (last_step == 9)
 
 
+def scaled_default(table):
+    table.reset_parameters()
+    table.weight.data.mul_(STD)
+
+
+@pytest.mark.parametrize("has_checkpoint", [False, True])
+@pytest.mark.parametrize(
+    "reset",
+    [
+        lambda x: nn.init.normal_(x.weight, 1),
+        lambda x: nn.init.trunc_normal_(x.weight, a=-1, b=1),
+        scaled_default,
+    ],
+)
+def test_a_restart_within_an_epoch_keeps_a_small_table(
+    client, name, reset, has_checkpoint
+):
+    def restart(name):
+        return start(client, name, Net(nn.Embedding(len(IDS), 4)), run="a")
+
+    loader = remote.Sampler(len(IDS), 2)
+    model, optimizer = restart(name)
+    with pytest.raises(ZeroDivisionError), optimizer:
+        for ids in optimizer.batches(loader):
+            train(model, optimizer, [torch.as_tensor(ids)])
+            trained = model.rows()
+            states = copy.deepcopy([model.state_dict(), optimizer.state_dict()])
+            raise ZeroDivisionError
+    model, optimizer = restart(f"{name}b" if has_checkpoint else name)
+    with optimizer:
+        if has_checkpoint:
+            model.load_state_dict(states[0])
+            optimizer.load_state_dict(states[1])
+        with pytest.warns(remote.DifferenceWarning, match="ignores this reset"):
+            reset(model.table)
+        close(model.rows(), trained)
+        train(model, optimizer, map(torch.as_tensor, optimizer.batches(loader)))
+        nn.init.zeros_(model.table.weight)
+        assert not model.rows().any()
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        nn.init.trunc_normal_,
+        functools.partial(nn.init.trunc_normal_, a=1, b=2),
+        functools.partial(nn.init.sparse_, sparsity=0.5),
+    ],
+)
+def test_a_draw_that_is_edited_is_refused_first(client, name, write):
+    model, optimizer = start(client, name)
+    with optimizer:
+        train(model, optimizer)
+        trained = model.rows()
+        with pytest.raises(paramo.InvalidArgument, match="TruncatedNormal"):
+            write(model.table.weight)
+        close(model.rows(), trained)
+        nn.init.normal_(model.table.weight, 3, STD)
+        assert_drawn(model.rows(UNUSED), STD, 3)
+
+
 @pytest.mark.parametrize("has_renamed", [False, True])
 def test_a_kill_leaves_one_of_the_tables(
     ranks, address, client, name, has_renamed

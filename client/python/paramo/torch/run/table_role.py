@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections.abc import Callable
+from typing import Any
 
 from paramo.errors import ParamoError
 from paramo.internal import Link
@@ -47,6 +48,7 @@ class RunRole(Role):
         self._has_peers = self._is_open = self._has_ended = False
         self._known: tuple[object, Checkpoint] | None = None
         self._loaded: set[int] = set()  # the numbers of tables
+        self._not_reset: set[str] = set()  # tables that have ignored a reset
 
     @property
     def steps(self) -> int:
@@ -187,21 +189,37 @@ class RunRole(Role):
         return rows.name != shared
 
     def admit_reset(self, table: str) -> bool:
+        if self.ignores_write(table, is_reset=True):
+            return False
+        if any(x.epoch for x in self._loops_before_first_step()):
+            team_of(self._cluster).allow_loads()
+        return True
+
+    def ignores_write(self, table: str, is_reset: bool) -> bool:
         """A restart repeats the code that precedes its epoch's loop. A reset in
-        that code is due only if the epoch has not begun."""
-        state = self._state()
-        if not (state and self._is_open) or self.steps != self._steps_at_start:
-            return True
-        loops = [run.batches for run in state.model_runs()]
-        if begun := [x for x in loops if x.resumes_within_epoch()]:
+        that code is due only if the epoch has not begun. The writes that follow
+        it, as in `normal_().mul_(0.1)`, would change the trained rows."""
+        if not (is_reset or table in self._not_reset):
+            return False
+        loops = self._loops_before_first_step()
+        begun = [x for x in loops if x.resumes_within_epoch()]
+        if begun and table not in self._not_reset:
             warn(
                 f"the run resumes within epoch {begun[0].epoch}, so {table} "
-                "ignores this reset, which would erase that epoch's training. "
-                "To reset the table now, start a new run="
+                "ignores this reset, which would erase that epoch's training, "
+                "and further writes before the loop. To reset the table now, "
+                "start a new run="
             )
-        elif any(x.epoch for x in loops):
-            team_of(self._cluster).allow_loads()
-        return not begun
+            self._not_reset.add(table)
+        return bool(begun)
+
+    def _loops_before_first_step(self) -> list[Any]:
+        """Returns the `Batches` of the model's runs until this process takes a
+        step. `steps` would also count those of a loaded checkpoint."""
+        state = self._state()
+        runs = state.model_runs() if state and self._is_open else []
+        has_stepped = any(run.pipeline.steps.count for run in runs)
+        return [] if has_stepped else [run.batches for run in runs]
 
     def await_versions(self) -> None:
         if model := self._model():

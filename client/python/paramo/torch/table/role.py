@@ -67,6 +67,10 @@ class Role:
         """Returns False if a restart repeats a reset that it has made."""
         return True
 
+    def ignores_write(self, table: str, is_reset: bool) -> bool:
+        """Whether a write to the weight is part of such a repeated reset."""
+        return False
+
     def await_versions(self) -> None:
         """Waits until the versions that this process publishes are written."""
 

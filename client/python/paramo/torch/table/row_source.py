@@ -12,9 +12,12 @@ from torch import Tensor
 from paramo import rules
 from paramo.cluster import Cluster
 from paramo.internal import Link
+from paramo.torch import callers
 from paramo.torch.messages import invalid, needs_distribute
 from paramo.torch.table.checks import RowChecks
+from paramo.torch.table.distribution import drawn_by
 from paramo.torch.table.gradient import RowGradient
+from paramo.torch.table.role import Role
 from paramo.torch.table.spec import TableSpec
 from paramo.torch.table.weight import (
     TableSource,
@@ -43,6 +46,10 @@ class Owner(Protocol):
     checks: RowChecks
     gradient: RowGradient
     owner: Callable[[], Any]
+    role: Role
+
+    @property
+    def name(self) -> str: ...
 
     def pull(self, keys: Tensor, for_write: bool = False) -> Tensor: ...
 
@@ -166,6 +173,8 @@ class TableRows(TableSource):
     def shortcut(self, func: Any, args: Any, kwargs: Any) -> Any:
         if any(x.source is self for x in virtuals(written(func, args, kwargs))):
             refuse_plain_optimizer()
+            if self._takes_write(func, args):
+                return args[0]
         if (result := constant_like(func, args, kwargs)) is not NotImplemented:
             return result
         result = partial.new_tensor(func, args, kwargs)
@@ -195,11 +204,29 @@ class TableRows(TableSource):
             return NotImplemented
         if func in partial.GATHERS:
             return partial.select(self, self.name, func, args, kwargs)
-        init = equivalent_initializer(func, args)
-        if init and (not self.fits() or self.rows.checks.has_outside_keys):
-            self.rows.reset(init)
-            return args[0]
         return NotImplemented
+
+    def _takes_write(self, func: Any, args: Any) -> bool:
+        """Resets a table whose rows cannot be copied, and leaves out a write
+        that a restart repeats. Returns False for any other write."""
+        is_own = getattr(args[0], "source", None) is self
+        if not (is_own and self.is_exact and self._copy is None):
+            return False
+        rows = self.rows
+        drawn = drawn_by(func, args) if args[0].is_matrix() else None
+        if rows.role.ignores_write(rows.name, is_reset=drawn is not None):
+            return True
+        if drawn is None or (self.fits() and not rows.checks.has_outside_keys):
+            return False
+        if callers.init_edits_its_draw():
+            raise invalid(
+                f"this function of nn.init needs all rows of {self.name} in "
+                "the worker, but they exceed 1 GiB or have hashed keys",
+                "pass an initializer such as paramo.TruncatedNormal as init= "
+                'or in table_options={"init": ...}, and call reset_parameters',
+            )
+        rows.reset(drawn.initializer())
+        return True
 
     def check_group(self, group: dict[str, Any]) -> None:
         """An optimizer around Paramo's, such as Lookahead, may write the
@@ -215,17 +242,3 @@ def _has_sparse_gradient(func: Any, args: Any) -> bool:
     """The last argument of `embedding` is `sparse`."""
     is_sparse = func is aten.embedding.default and len(args) == 5 and args[4]
     return bool(is_sparse and args[0].is_matrix())
-
-
-def equivalent_initializer(func: Any, args: Any) -> rules.Initializer | None:
-    """Returns the initializer that is equivalent to a call of `nn.init`."""
-    first, second = (*args[1:3], *(0.0, 1.0)[len(args) - 1 :])[:2]
-    if func is aten.normal_.default and first == 0:
-        return rules.Normal(second)
-    if func is aten.uniform_.default and first == -second:
-        return rules.Uniform(second)
-    if func is aten.uniform_.default and first < second:
-        return rules.UniformRange(first, second)
-    if func in (aten.zero_.default, aten.fill_.Scalar):
-        return rules.Constant(first)
-    return None
