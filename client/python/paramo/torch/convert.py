@@ -40,7 +40,7 @@ from paramo.torch.table.built import (
 from paramo.torch.table.first_rows import FirstRows
 from paramo.torch.table.rows import by_handle
 from paramo.torch.table.selection import Tables
-from paramo.torch.team import uses_ddp
+from paramo.torch.team import team_of, uses_ddp
 
 Existing = Literal["resume", "reset", "adapt"] | None
 
@@ -316,7 +316,9 @@ def distribute(
         notice = None
         if module in configs and "storage" not in extra:
             notice = torchrec_configs.storage_notice(configs[module], path)
-        rows.target.on_first_rows = functools.partial(_announce, first, notice)
+        rows.target.on_first_rows = functools.partial(
+            _announce, cluster, first, notice
+        )
         if first:
             first.give_to(rows)
         if record and record.files:
@@ -386,9 +388,14 @@ def _check_start(
 
 
 def _announce(
-    start: FirstRows | None, notice: str | None, stored: Initializer
+    cluster: Cluster,
+    start: FirstRows | None,
+    notice: str | None,
+    stored: Initializer,
 ) -> None:
-    """Describes a table that has no rows yet."""
+    """Describes a table that has no rows yet, on one of its workers."""
+    if team_of(cluster).own_rank:
+        return
     if notice:
         say(notice)
     if start:

@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 from support import young_cluster
+from support.jobs import run_workers
 
 import paramo
 
@@ -254,6 +255,32 @@ def test_an_embedding_that_is_no_table_is_allocated(start):
             assert_alike(module.weight, Model().items.weight)
         model.left_out(torch.tensor(3)).sum().backward()
         x.step()
+
+
+def test_replicate_needs_all_values(cluster, name):
+    model = built()
+    plain = optim.SGD(model.parameters(), 0.1)
+    with refused('unallocated.*dense="allreduce"'):
+        remote.replicate(model, plain, cluster, name=name)
+    model.items.weight.data.copy_(PRETRAINED)
+    with remote.replicate(model, plain, cluster, name=name) as optimizer:
+        model(torch.tensor(3)).backward()
+        optimizer.step()
+    changed = model.items.weight.ne(PRETRAINED).any(1)
+    assert changed.nonzero().tolist() == [[3]]
+
+
+def test_one_worker_announces_the_initializer(address, name, capsys):
+    def work(cluster, number):
+        plain = optim.SGD(models[number].parameters(), 0.1)
+        options = {"name": name, "dense": "allreduce", "workers": 2}
+        with remote.distribute(models[number], plain, cluster, **options) as x:
+            models[number](torch.tensor(3)).backward()
+            x.step()
+
+    models = built(), built()
+    run_workers(address, 2, work)
+    assert capsys.readouterr().err.count("start from Normal(0.02)") == 1
 
 
 def test_the_meta_device_within_the_block(start):

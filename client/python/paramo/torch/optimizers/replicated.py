@@ -33,7 +33,8 @@ from paramo.torch.run.label import label_of
 from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
 from paramo.torch.step import accelerated, clipping
-from paramo.torch.table import combined
+from paramo.torch.table import combined, meta
+from paramo.torch.table.built import record_of
 from paramo.torch.table.rows import by_handle
 from paramo.torch.team import count_workers
 
@@ -365,3 +366,11 @@ def _check_arguments(
             "the model has tables",
             'call paramo.torch.distribute(..., dense="allreduce")',
         )
+    for tensor in meta.built_tensors(model):
+        if record := record_of(tensor):
+            raise invalid(
+                f"building has left {record} unallocated",
+                'call paramo.torch.distribute(..., dense="allreduce"), which '
+                "makes it a table; or build the model outside the block",
+            )
+        tensor.allocate()  # the program has given it values

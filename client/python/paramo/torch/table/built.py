@@ -294,9 +294,9 @@ class BuiltRows(Source):
         return invalid(
             f"{operation} needs the values of {self}, which building has not "
             "allocated",
-            f"{ALLOCATE}; or run this after distribute. Initialize the weight "
-            "in place and within the block. With fully_shard, list it in "
-            "ignored_params",
+            "initialize the weight in place and within the block, also with "
+            "trunc_normal_, and read it only after distribute. With "
+            f"fully_shard, list it in ignored_params. Or {ALLOCATE}",
         )
 
 
