@@ -314,6 +314,16 @@ def test_pretrained_rows_are_not_lost_before_the_start(start, base):
         start(model, table_options={"max_rows": 100})
 
 
+def test_pretrained_rows_are_not_lost_in_a_copy(tmp_path):
+    Plain.from_config(llama()).save_pretrained(tmp_path)
+    model = load(tmp_path, min_bytes=0)
+    refused = pytest.raises(paramo.InvalidArgument, match="pretrained")
+    with refused, remote.building(min_bytes=0):
+        model.resize_token_embeddings(
+            model.config.vocab_size + 8, mean_resizing=False
+        )
+
+
 def test_a_smaller_table_is_not_resumed(start, base):
     with remote.building(min_bytes=BYTES_MIN):
         model = Plain.from_config(qwen(rows_per_head=5))

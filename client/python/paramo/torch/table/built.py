@@ -199,6 +199,9 @@ class BuiltRows(Source):
     def _write_many(self, func: Any, args: Any, kwargs: Any) -> None:
         tensor = args[0]
         name = func.overloadpacket.__name__
+        for other in map(record_of, args[1:]):
+            if other and other is not self:  # "init" must not replace its files
+                other._check_current()
         if func is aten.copy_.default and args[1].numel() > 1:
             self._copy(tensor, args[1])
         elif new := drawn_by(func, args):
@@ -287,7 +290,8 @@ class BuiltRows(Source):
         if self.files is not None:
             raise invalid(
                 f"the pretrained rows of {self} are not in memory",
-                "read or change them after distribute",
+                "read or change them after distribute; to resize or copy the "
+                "embedding, load the model outside paramo.torch.building()",
             )
 
     def _unreadable(self, operation: str) -> Exception:
