@@ -54,11 +54,12 @@ REPRODUCIBLE = {
     "scaled": lambda x: x.detach().uniform_().mul_(-3).div_(2).sub_(1, alpha=2),
     "fmod_": lambda x: x.data.normal_().fmod_(2).mul_(0.01).add_(0.0),
     "constant rows": constant_rows,
+    "index_fill_": lambda x: x.data.index_fill_(0, torch.tensor([2]), 0.5),
     "without padding": lambda x: small(x[2:]),
 }
 OTHERS = {
     "orthogonal_": lambda x: init.orthogonal_(x),
-    "index_put_": partial(init.sparse_, sparsity=0.5),
+    "index_": partial(init.sparse_, sparsity=0.5),  # index_put_ or index_fill_
     "tanh_": lambda x: x.data.tanh_().mul_(2),
     "clamp_": lambda x: x.data.clamp_(-1, 1),
     "fmod_": lambda x: x.data.fmod_(1),

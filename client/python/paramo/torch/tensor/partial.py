@@ -12,6 +12,8 @@ from paramo.torch.tensor.virtual import Source, aten
 GATHERS = {
     aten.embedding.default: 1,
     aten.index.Tensor: 1,
+    aten.index_fill_.int_Scalar: 2,  # `weight[ids] = 0` in PyTorch 2.16
+    aten.index_fill_.int_Tensor: 2,
     aten.index_put_.default: 1,
     aten.index_select.default: 2,
 }
@@ -47,14 +49,14 @@ def select(source: Source, name: str, func: Any, args: Any, kwargs: Any) -> Any:
     ):
         return NotImplemented
     count = source.shape[0]
-    wrong = (ids >= count) | (ids < (-count if listed else 0))
+    writes = func._schema.is_mutable
+    wrong = (ids >= count) | (ids < (-count if listed or writes else 0))
     if wrong.any():
         raise IndexError(
             f"index {int(ids[wrong][0])} is out of range for "
             f"{name}, which has {count} rows"
         )
     keys, places = (ids.long() % count).unique(return_inverse=True)
-    writes = func is aten.index_put_.default
     rows = source.read(keys.cpu(), writes)
     result = func(
         rows,
