@@ -1,5 +1,6 @@
 #include "common/base/release.h"
 
+#include <algorithm>
 #include <string_view>
 #include <vector>
 
@@ -41,7 +42,7 @@ std::optional<Release> ParseBuild(absl::string_view build) {
 Release ThisRelease() { return ParseBuild(kBuild).value(); }
 
 Release LastRelease() {
-  static_assert(std::string_view(kBuild).find(".0.") == std::string_view::npos,
+  static_assert(std::ranges::search(kBuild, std::string_view(".0.")).empty(),
                 "a release X.0.0 must name its predecessor here");
   const Release current = ThisRelease();
   return {current.major, current.minor - 1};
