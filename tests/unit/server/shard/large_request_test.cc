@@ -127,7 +127,7 @@ TEST_F(LargeRequestTest, ARequestThatTimesOutInTheQueueSaysWhyAndLeavesIt) {
   const Sent patient = h_.Pull(h_.Header(), few_);
   h_.Expire(absl::Seconds(2));
   EXPECT_EQ(late->code(), absl::StatusCode::kDeadlineExceeded);
-  EXPECT_THAT(late->reply.message, HasSubstr("--memory-limit"));
+  EXPECT_THAT(late->reply.message, HasSubstr("more memory"));
   other.reset();
   Tick(h_);
   EXPECT_THAT(patient->rows_out, Each(-1));
