@@ -4,6 +4,7 @@ import gc
 import itertools
 import os
 import shutil
+import signal
 import tempfile
 import threading
 from multiprocessing.util import Finalize
@@ -11,6 +12,9 @@ from multiprocessing.util import Finalize
 # Set before NumPy or PyTorch is loaded. Their threads spin while they wait for
 # each other, which wastes most of the time when tests share the processors.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
+# A shell's background job ignores SIGINT. A child would inherit that, and lose
+# the signal until it has its own handler.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 import pytest
 from support.fashion import copy_fashion
