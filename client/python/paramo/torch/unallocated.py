@@ -16,7 +16,8 @@ from paramo.torch.build import building
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.table import meta
-from paramo.torch.table.built import BuiltRows, BuiltTensor, record_of
+from paramo.torch.table.built import BuiltTensor, record_of
+from paramo.torch.table.built_rows import BuiltRows
 from paramo.torch.table.distribution import Distribution
 from paramo.torch.tensor import sharded
 
