@@ -24,6 +24,7 @@ from paramo.torch.run.plan import Action, Source, StartPlan
 from paramo.torch.run.recorder import RunRecorder
 from paramo.torch.run.state import Policy, RunState
 from paramo.torch.table import binding
+from paramo.torch.table.marks import Marks
 from paramo.torch.table.role import OWN_TABLE
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.spec import Winner
@@ -74,7 +75,8 @@ def begin(
     if plan.action is Action.RESET:
         # A pipeline's later stage finds what the first has just stored.
         is_meant = plan.is_requested or plan.facts.survey.phase or state.label
-        if not is_meant and (team.is_leader or not team.is_exclusive):
+        speaks = team.is_leader or not team.is_exclusive
+        if not is_meant and speaks and not _repeats_import(state):
             warn_of_untrained(state.name)
         team.once(lambda: _reset(state, placement, plan))
         placement.reload()
@@ -111,6 +113,15 @@ def warn_of_untrained(name: str) -> None:
         f"the cluster's weights for {name!r} never trained, so this run starts "
         'from the model\'s. Pass existing="reset" to confirm, or '
         'existing="resume" to keep the cluster\'s'
+    )
+
+
+def _repeats_import(state: RunState) -> bool:
+    """Whether an earlier start has left pretrained rows half imported."""
+    return any(
+        Marks(state.cluster, rows.name).is_uploading(rows.name)
+        for rows in state.pipeline.tables.groups()
+        if rows.local.files
     )
 
 

@@ -135,8 +135,7 @@ class OnServers(Placement):
         phase = model and self.dense.naming.is_first and model.store.phase()
         name = member.job.name if (member := Link(cluster).member) else ""
         # Rows in files cannot wait in this process for its first step.
-        tables = self._state.pipeline.tables.groups()
-        has_files = any(rows.local.files for rows in tables)
+        has_files = self._has_files()
         return Survey(
             is_stored,
             phase if phase is Phase.RESET else None,
@@ -178,7 +177,10 @@ class OnServers(Placement):
         startup = self._startup
         startup.load_values(plan)
         is_created = self._state.label and dense.is_recorded()
-        if self._job and plan.action is not Action.REJOIN and not is_created:
+        # After an interrupted import, the manifest lets the next start discard
+        # these dense layers, which may be those of another checkpoint.
+        is_early = self._job or self._has_files()
+        if is_early and plan.action is not Action.REJOIN and not is_created:
             self.team.once(dense.create)
             self.reload()
         startup.open()
@@ -426,6 +428,10 @@ class OnServers(Placement):
                 "without model=, a worker that rejoins a job keeps its own "
                 "frozen parameters; pass model= or use a fixed seed"
             )
+
+    def _has_files(self) -> bool:
+        tables = self._state.pipeline.tables.groups()
+        return any(rows.local.files for rows in tables)
 
     def _step_after_peers(self) -> bool:
         """Prepares a step that follows a change which the peers have not made.

@@ -13,6 +13,7 @@ from paramo.torch.run.start import warn_of_untrained
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.table import checkpoint, translate
+from paramo.torch.table.marks import Marks
 from paramo.torch.table.model_load import ModelLoad
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.spec import Winner
@@ -169,11 +170,13 @@ class Startup:
         if run.get("step") or run.get("adapted") or self._dense.was_trained():
             return False
         exists = bool(self._dense.stored_names())
+        marks = Marks(self._state.cluster)
         for rows in self._tables.groups():
             table = rows.target.find()
             uploads = int(rows.local.is_whole)  # they count as one update
             exists |= table is not None
-            if rows in self._loaded:
+            # Each repetition of an unfinished upload counts as another update.
+            if rows in self._loaded or marks.is_uploading(rows.name):
                 continue
             if table and any(
                 batch.state["count"].max() > uploads
