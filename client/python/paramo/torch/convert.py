@@ -257,7 +257,7 @@ def distribute(
     bound = BoundModel.of(cluster, name, model, dense)
     resets = existing == "reset"
     reasons = selection.choose(
-        model, optimizer, tables, () if resets else _stored_dense(bound)
+        model, optimizer, tables, dense, () if resets else _stored_dense(bound)
     )
     weights = {x.weight for x, reason in reasons.items() if reason is None}
     combined.check_unclipped(optimizer, weights)
@@ -331,6 +331,7 @@ def distribute(
         if tables is not None or record:
             rows.checks.accept_rule()
     table_types.follow_dense_layers(model, unplaced)
+    torchrec_configs.leave_meta_device(model)
     collection.join_calls(model)
     saving.wrap(model)
     why = {x.weight: reason for x, reason in reasons.items() if reason}
@@ -363,7 +364,8 @@ def _check_start(
     """Compares an embedding without values with the table named `resumed`.
 
     Raises:
-        InvalidArgument: the table is new, and its initializer is unknown.
+        InvalidArgument: the table is new, and its initializer is unknown or its
+            files have changed.
     """
     entry = model.entries.get(f"{path}.weight".lstrip("."))
     if resumed and entry and entry.placement == "table" and entry.table:
@@ -371,7 +373,10 @@ def _check_start(
         grows = 0 < (entry.shape[0] or 0) < len(module.weight)
     else:
         grows = False
-    if grows and (record := record_of(module.weight)) and record.files:
+    files = record.files if (record := record_of(module.weight)) else None
+    if files and not (resumed and entry):  # before a reset drops anything
+        files.check_unchanged()
+    if grows and files:
         raise invalid(
             f"the stored table of {path!r} lacks some of the pretrained rows",
             'pass existing="reset" to load them all',

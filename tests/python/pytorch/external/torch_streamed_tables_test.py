@@ -244,6 +244,19 @@ def test_an_interrupted_load_is_repeated_for_all_tables(
     assert_same(tmp_path / "saved", trained)
 
 
+def test_repeated_imports_do_not_count_as_training(
+    start, base, trained, tmp_path
+):
+    bad = edited(trained, tmp_path / "bad", spoil)
+    for existing in None, "resume", "resume":
+        with pytest.raises(paramo.ParamoError, match="NaN"):
+            start(load(bad, min_bytes=0), dense="servers", existing=existing)
+    model = load(base, min_bytes=0)
+    with start(model, dense="servers"):
+        model.save_pretrained(tmp_path / "saved")
+    assert_equal(tmp_path / "saved", base)
+
+
 def test_peers_do_not_repeat_a_failed_import(address, name, base, tmp_path):
     def work(cluster, number):
         options = {"dense": "servers", "sync": paramo.Async(), "workers": 3}
@@ -280,6 +293,59 @@ def test_a_half_loaded_table_neither_trains_nor_is_saved(start, base, tmp_path):
         train(model, optimizer, BATCHES)
 
 
+def drop_table(tensors):
+    for number in range(PARTS):
+        del tensors[part(number)]
+
+
+def refer_to_snapshot(tensors):
+    drop_table(tensors)
+    tensors[f"{TABLE}.snapshot"] = torch.zeros(8, dtype=torch.uint8)
+
+
+def test_a_table_that_the_checkpoint_lacks_is_initialized(
+    start, base, tmp_path
+):
+    folder = edited(base, tmp_path / "without", drop_table)
+    with remote.building(BYTES_MIN):
+        model, report = Plain.from_pretrained(folder, output_loading_info=True)
+    assert set(report["missing_keys"]) == {f"{TABLE}.weight"}
+    with start(model):
+        models = model, Plain.from_pretrained(folder)
+        own, plain = (x.get_submodule(TABLE) for x in models)
+        assert isinstance(own, remote.Embedding)
+        scales = own.weight.std(), plain.weight.std()
+        torch.testing.assert_close(*scales, rtol=0.1, atol=0)
+
+
+@pytest.mark.parametrize("tables", [None, []])
+def test_a_rewritten_checkpoint_is_refused(
+    start, base, trained, tmp_path, tables
+):
+    model = load(shutil.copytree(base, tmp_path / "own"))
+    shutil.copy(trained / "model.safetensors", tmp_path / "own")
+    with pytest.raises(paramo.InvalidArgument, match="has changed"):
+        start(model, dense="servers", tables=tables)
+
+
+def test_real_weights_replace_pretrained_rows(base, trained, tmp_path):
+    model = load(base)
+    with pytest.raises(paramo.InvalidArgument, match="after distribute"):
+        model.save_pretrained(tmp_path)
+    model.load_state_dict(Plain.from_pretrained(trained).state_dict())
+    model.save_pretrained(tmp_path)
+    assert_equal(tmp_path, trained)
+
+
+def test_a_hook_does_not_allocate_an_embedding_unasked(start, base):
+    model = load(base, min_bytes=0)
+    model.activation_checkpointing_enable()
+    with pytest.raises(paramo.InvalidArgument, match="hooks after distribute"):
+        start(model)
+    with start(model, tables=[TABLE]):
+        assert type(model.get_input_embeddings()) is torch.nn.Embedding
+
+
 def change_part(change):
     return lambda x: x.update({part(5): change(x[part(5)]).contiguous()})
 
@@ -288,7 +354,7 @@ def change_part(change):
     ("edit", "message"),
     [
         (lambda x: x.pop(part(5)), "in 11 parts"),
-        (lambda x: [x.pop(part(i)) for i in range(PARTS)], "no rows"),
+        (refer_to_snapshot, "no rows"),
         (change_part(lambda x: x[1:]), "in 12 parts"),
         (change_part(lambda x: x[:, 1:]), "columns"),
         (change_part(lambda x: x.to(torch.float8_e4m3fn)), "F8_E4M3"),

@@ -372,4 +372,7 @@ def test_a_collection_of_torchrec(start, capsys, kind, device, block):
         model = collection([config], device=torch.device(device))
     with start(model):
         assert_alike(next(model.parameters()), write(torch.empty(ROWS, DIM)))
+        next(model.parameters()).data.fill_(1)
+        model.reset_parameters()
+        assert_alike(next(model.parameters()), write(torch.empty(ROWS, DIM)))
     assert 'table_options={"storage": "f16"}' in capsys.readouterr().err

@@ -21,7 +21,7 @@ from torch import Tensor, nn
 
 from paramo.errors import InvalidArgument
 from paramo.torch.messages import warn
-from paramo.torch.table.row_files import RowFiles
+from paramo.torch.table.row_files import RowFiles, Stamp, stamp_of
 
 _LOADER = "_load_pretrained_model"
 _DISTRIBUTED_LOADER = "_load_and_finalize_distributed_pretrained_model"
@@ -37,6 +37,7 @@ class _Stored(NamedTuple):
     """A tensor of the checkpoint. Indexing `lazy` reads its values."""
 
     path: str
+    stamp: Stamp
     lazy: Any
 
 
@@ -125,6 +126,7 @@ class PretrainedLoads(contextlib.ExitStack):
             files = {
                 key: _row_files(key, tables[key], names, stored)
                 for key, names in _sources(model, mapping, stored, tables)
+                if names or _has_other_entries(model, key, stored)
             }
             left = {name for x in files.values() for _, name in x.parts}
             arguments["state_dict"] = {
@@ -134,12 +136,14 @@ class PretrainedLoads(contextlib.ExitStack):
             keys = arguments.get("expected_keys") or model.state_dict()
             arguments["expected_keys"] = [x for x in keys if x not in tables]
             report, *rest = plain(**arguments)
-        for key, weight in tables.items():
+        # Transformers initializes and reports the tables that have no files.
+        for key, own in files.items():
+            weight = tables[key]
             report.missing_keys.discard(key)
             module = model.get_submodule(key.rpartition(".")[0])
             vars(module)["_is_hf_initialized"] = True
             vars(weight)["_is_hf_initialized"] = True
-            self._record_of(weight).files = files[key]
+            self._record_of(weight).files = own
         return report, *rest
 
 
@@ -149,10 +153,11 @@ def _open(paths: Sequence[Any], stack: contextlib.ExitStack) -> Any:
     safetensors = importlib.import_module("safetensors")
     stored = {}
     for path in map(os.path.abspath, paths):
+        stamp = stamp_of(path)
         file = safetensors.safe_open(path, "pt", backend="pread")
         stack.enter_context(file)
         for name in file.keys():  # noqa: SIM118
-            stored[name] = _Stored(path, file.get_slice(name))
+            stored[name] = _Stored(path, stamp, file.get_slice(name))
     return stored
 
 
@@ -202,6 +207,13 @@ def _joins_rows(transform: Any, core: Any) -> bool:
     )
 
 
+def _has_other_entries(model: Any, key: str, names: Collection[str]) -> bool:
+    """Whether the checkpoint has the weight's module in another form, such as a
+    reference to a snapshot."""
+    own = key.removeprefix(f"{model.base_model_prefix}.").removesuffix("weight")
+    return any(f".{own}" in f".{name}" for name in names)
+
+
 def _row_files(
     key: str, weight: Tensor, names: list[str], stored: Mapping[str, _Stored]
 ) -> RowFiles:
@@ -232,9 +244,13 @@ def _row_files(
         raise _refusal(
             f"{key} has {count:,} rows, but the checkpoint has {found:,} rows "
             f"in {len(names)} part{'s' * (len(names) > 1)}",
-            hint,
+            "to resize the embedding, load the model with its stored size "
+            "outside paramo.torch.building(), and then call "
+            f"resize_token_embeddings. Otherwise {hint}",
         )
-    return RowFiles(tuple((stored[x].path, x) for x in names), (count, dim))
+    parts = tuple((stored[x].path, x) for x in names)
+    stamps = {stored[x].path: stored[x].stamp for x in names}
+    return RowFiles(parts, (count, dim), stamps)
 
 
 def _check_release() -> None:

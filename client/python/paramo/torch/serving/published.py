@@ -207,5 +207,6 @@ class VersionTable:
     def scan(self) -> NoReturn:
         raise refusal(
             f"serving replicas cannot list the rows of {self.name}",
-            "look them up by id, or branch the version and attach the branch",
+            "to save the model, attach it with snapshot=(version.snapshot, "
+            "version.snapshot_url); or look the rows up by id",
         )

@@ -49,7 +49,7 @@ class BuiltTensor(Virtual):
     @data.setter
     def data(self, value: Tensor) -> None:
         if not isinstance(value, BuiltTensor):
-            self.source.note_write()
+            self.source.note_replacement()
             return self._become(value)
         if value.source.moved is self.source:
             self.source.dtype = value.dtype
@@ -91,6 +91,10 @@ class BuiltTensor(Virtual):
     def data_ptr(self) -> int:
         """safetensors would read from a null pointer."""
         return self._memory().data_ptr()
+
+    def untyped_storage(self) -> torch.UntypedStorage:
+        """`save_pretrained` looks for shared memory."""
+        return self._memory().untyped_storage()
 
     def share_memory_(self) -> Tensor:
         self._memory().share_memory_()

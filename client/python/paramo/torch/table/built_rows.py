@@ -45,8 +45,8 @@ class BuiltRows(Source):
         draw: identifies the random values; a deep copy has the same number.
         writes: counts the program's writes after the embedding's constructor.
         values: all rows, once they are allocated.
-        files: hold the rows instead, which can then be neither read nor
-            written.
+        files: hold the rows instead, which can then only be replaced as a
+            whole.
         moved: the weight that this one copies on another device or in another
             dtype, until it is written.
         is_unplaced: the program has asked for the meta device.
@@ -161,6 +161,11 @@ class BuiltRows(Source):
         self.writes += 1
         self.moved = None
 
+    def note_replacement(self) -> None:
+        """Precedes a write of real values to all rows."""
+        self.files = None
+        self.note_write()
+
     def forget(self, cause: str) -> None:
         """Marks the values as unknown, until the program replaces them."""
         self.distribution = None
@@ -225,8 +230,7 @@ class BuiltRows(Source):
         elif values.is_meta or values.numel() != tensor.numel():
             self.replace(tensor, None, "copy_")
         elif tensor.is_whole():
-            self.note_write()
-            self._check_current()
+            self.note_replacement()
             self.values = torch.empty(
                 self.shape, dtype=self.dtype, device=self.device
             )
@@ -281,17 +285,24 @@ class BuiltRows(Source):
                 "take it from the module's weight again",
             )
         if self.files is not None:
-            raise invalid(
-                f"the pretrained rows of {self} are not in memory",
-                "read or change them after distribute; to resize or copy the "
-                "embedding, load the model outside paramo.torch.building()",
-            )
+            raise self._still_in_files()
+
+    def _still_in_files(self) -> Exception:
+        return invalid(
+            f"the pretrained rows of {self} are not in memory",
+            "to resize the embedding, or for a copy that distribute does not "
+            "get, such as a frozen reference, load the model outside "
+            "paramo.torch.building(). Otherwise use or save the model after "
+            "distribute. With fully_shard, list the weight in ignored_params",
+        )
 
     def _unreadable(self, operation: str) -> Exception:
+        if self.files is not None:
+            return self._still_in_files()
         return invalid(
             f"{operation} needs the values of {self}, which building has not "
             "allocated",
             "initialize the weight in place and within the block, also with "
-            "trunc_normal_, and read it only after distribute. With "
+            "trunc_normal_, and read or save it only after distribute. With "
             f"fully_shard, list it in ignored_params. Or {ALLOCATE}",
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import importlib
+import os
 
 import torch
 from torch import Tensor
@@ -12,6 +13,18 @@ from paramo import _core
 from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.table import Table
+from paramo.torch.messages import invalid
+
+Stamp = tuple[int, int, int] | None
+
+
+def stamp_of(path: str) -> Stamp:
+    """Identifies a file's content. A missing file has None."""
+    try:
+        status = os.stat(path)
+    except FileNotFoundError:
+        return None
+    return status.st_size, status.st_mtime_ns, status.st_ino
 
 
 @dataclasses.dataclass(frozen=True)
@@ -21,13 +34,27 @@ class RowFiles:
     Attributes:
         parts: the path of each tensor's file, and the tensor's name.
         shape: of all parts together.
+        stamps: of each file by its path, as of the load of the other layers.
     """
 
     parts: tuple[tuple[str, str], ...]
     shape: tuple[int, int]
+    stamps: dict[str, Stamp]
+
+    def check_unchanged(self) -> None:
+        """Raises InvalidArgument if the rows may be those of another model."""
+        for path, stamp in self.stamps.items():
+            if stamp_of(path) != stamp:
+                raise invalid(
+                    f"{path} has changed since from_pretrained, which left an "
+                    "embedding's rows in it",
+                    "load the model again, and leave its files alone until "
+                    "distribute has returned",
+                )
 
     def read(self, dtype: torch.dtype) -> Tensor:
         """Returns all rows, for an embedding that stays a dense parameter."""
+        self.check_unchanged()
         safetensors = importlib.import_module("safetensors")
         values = torch.empty(self.shape, dtype=dtype, device="cpu")
         first = 0
@@ -40,4 +67,5 @@ class RowFiles:
 
     def load(self, cluster: Cluster, table: Table) -> None:
         """Streams the rows into `table`, and then drops the table's mark."""
+        self.check_unchanged()
         _core.import_parts(Link(cluster).native, table._core, list(self.parts))

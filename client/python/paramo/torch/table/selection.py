@@ -13,13 +13,19 @@ from torch import Tensor, nn, optim
 from paramo.torch import private
 from paramo.torch.messages import DenseEmbeddingWarning, invalid
 from paramo.torch.table import combined, translate
-from paramo.torch.table.built import BuiltTensor, has_values
+from paramo.torch.table.built import BuiltTensor, has_values, record_of
 
 # Patterns of module names as in `named_modules`, or the modules themselves.
 Tables = str | nn.Module | Iterable[str | nn.Module]
 
 _WARN_BYTES = 1 << 20
 _HIDES_CHILD = "_paramo_hides_child"
+_HAS_HOOKS = "it has hooks"
+_HOOK_LATER = (
+    "add hooks after distribute, also those of gradient_checkpointing_enable "
+    "and activation_checkpointing_enable; or, for a dense parameter in memory, "
+    "pass tables= without this embedding"
+)
 _PLAIN = (nn.Embedding, nn.EmbeddingBag)
 # A table adds these to its module.
 _TABLE_ATTRIBUTES = ("cluster", "flush", "_embed", "_look_up", "_settle")
@@ -103,7 +109,7 @@ def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
     if module.max_norm is not None or module.scale_grad_by_freq:
         return "it has max_norm or scale_grad_by_freq"
     if private.has_hooks(module) or private.has_hooks(weight):
-        return "it has hooks"
+        return _HAS_HOOKS
     return None
 
 
@@ -123,11 +129,15 @@ def _named(
         chosen += matching(item, names, "tables=", "embedding of the model")
         for module in chosen:
             if reason := obstacles.get(module):
-                raise invalid(
-                    f"{names[module]!r} cannot be a table, because {reason}",
-                    "leave it out of tables=",
-                )
+                raise _not_a_table(names[module], reason)
     return chosen
+
+
+def _not_a_table(name: str, reason: str) -> Exception:
+    return invalid(
+        f"{name!r} cannot be a table, because {reason}",
+        _HOOK_LATER if reason == _HAS_HOOKS else "leave it out of tables=",
+    )
 
 
 def matching(
@@ -163,12 +173,17 @@ def choose(
     model: nn.Module,
     optimizer: optim.Optimizer,
     tables: Tables | None,
+    dense: str,
     stored_dense: Collection[str] = (),
 ) -> dict[Any, str | None]:
     """Returns why each embedding stays dense, or None if it becomes a table.
 
     `stored_dense` names the dense parameters of the model that is resumed.
     A subclass of an embedding that is among them stays dense.
+
+    Raises:
+        InvalidArgument: hooks would make the worker allocate an embedding that
+            `building` has left unallocated, and `tables` does not ask for that.
     """
     groups = {
         parameter: group
@@ -197,6 +212,8 @@ def choose(
         elif reason is None and has_values(weight):
             reason = _default_reason(module, optimizer, groups.get(weight))
             could_be = bool(reason) and not combined.clips(optimizer, weight)
+        if reason == _HAS_HOOKS and record_of(weight):
+            raise _not_a_table(names[module], reason)
         reasons[module] = reason
         size = 4 * weight.numel()
         if (
@@ -210,9 +227,14 @@ def choose(
             fixable += [names[module]] * could_be
     if large:
         chosen = [names[x] for x, reason in reasons.items() if reason is None]
+        cost = (
+            " in the workers' memory"
+            if dense == "external"
+            else ", so every step sends and receives all their rows"
+        )
         warnings.warn(
-            "these embeddings stay dense parameters, so every step sends and "
-            f"receives all their rows: {', '.join(large)}. Pass tables="
+            f"these embeddings stay dense parameters{cost}: "
+            f"{', '.join(large)}. Pass tables="
             f"{chosen + fixable!r} to "
             + (
                 "make tables, in which only the rows that a step uses advance"

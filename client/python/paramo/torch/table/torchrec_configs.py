@@ -1,7 +1,8 @@
-"""Reads the configurations of the embeddings in TorchRec's collections."""
+"""Reads the configurations of TorchRec's collections, and sets their device."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from torch import nn
@@ -15,13 +16,19 @@ _STORAGES = {"FP32": "f32", "FP16": "f16", "BF16": "bf16"}
 
 def by_embedding(model: nn.Module) -> dict[nn.Module, Any]:
     return {
-        getattr(module, tables)[config.name]: config
-        for module in model.modules()
-        if any(x.__module__.startswith("torchrec.") for x in type(module).mro())
-        for configs, tables in _COLLECTIONS
-        if hasattr(module, configs) and hasattr(module, tables)
-        for config in getattr(module, configs)()
+        embeddings[config.name]: config
+        for _, embeddings, configs in _collections(model)
+        for config in configs
     }
+
+
+def leave_meta_device(model: nn.Module) -> None:
+    """Gives each collection the device of its converted embeddings. It would
+    skip `reset_parameters` while it remembers the meta device."""
+    for collection, embeddings, _ in _collections(model):
+        if str(vars(collection).get("_device")) == "meta":
+            for weight in embeddings.parameters():
+                vars(collection)["_device"] = weight.device
 
 
 def storage_notice(config: Any, path: str) -> str | None:
@@ -34,3 +41,14 @@ def storage_notice(config: Any, path: str) -> str | None:
         f'store 16 bits, create the table with table_options={{"storage": '
         f'"{storage}"}}'
     )
+
+
+def _collections(model: nn.Module) -> Iterator[tuple[nn.Module, Any, Any]]:
+    """Yields each collection with its embeddings and their configurations."""
+    for module in model.modules():
+        classes = type(module).mro()
+        if not any(x.__module__.startswith("torchrec.") for x in classes):
+            continue
+        for configs, own in _COLLECTIONS:
+            if hasattr(module, configs) and hasattr(module, own):
+                yield module, getattr(module, own), getattr(module, configs)()

@@ -148,7 +148,9 @@ class Virtual(Tensor):
             raise invalid(
                 f"a table of shape {list(self.shape)} cannot take "
                 f"the shape {list(value.shape)}",
-                "build the model with the new size, and resume",
+                "resize it before distribute and outside "
+                "paramo.torch.building(), or construct it with the new size; "
+                "then resume",
             )
         if value is self:
             return
