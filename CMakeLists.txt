@@ -1,6 +1,6 @@
 # Paramo: a parameter server run as a service.
 # One target per directory; see docs/layers.txt for who may include whom.
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 file(STRINGS common/base/build.h version REGEX "kBuild")
 string(REGEX MATCH "[0-9]+\\.[0-9]+\\.[0-9]+" version "${version}")
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS common/base/build.h)

@@ -30,7 +30,7 @@ def main() -> int:
 
     os.environ["MYPYPATH"] = "client/python"
     passed = {
-        "clang-format": run(["clang-format", "--dry-run", "--Werror"],
+        "clang-format": run(["clang-format-22", "--dry-run", "--Werror"],
                             cpp + cuda),
         "ruff": run([sys.executable, "-m", "ruff", "check", "--quiet",
                      "--no-cache", "--output-format=concise"], python),

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from batches import Unit, combine, joined, split
 
+CLANG_TIDY = "clang-tidy-22"
 # The first line of a finding. Source excerpts and notes follow it.
 FINDING = re.compile(r"^(?=.+?:\d+:\d+: (?:warning|error): )", re.MULTILINE)
 
@@ -27,7 +28,7 @@ class Tidy:
         self._units = read_units(build)
         self._flags = {name: flags for unit, flags in
                        reversed(self._units.items()) for name in unit}
-        self._version = subprocess.check_output(["clang-tidy", "--version"])
+        self._version = subprocess.check_output([CLANG_TIDY, "--version"])
         cache.mkdir(parents=True, exist_ok=True)
 
     def check(self, files: list[str]) -> bool:
@@ -93,7 +94,7 @@ class Tidy:
                 for result in self._run_batch(part, self._inputs(joined(part)))]
 
     def _command(self, unit: Unit) -> list[str]:
-        return ["clang-tidy", "--quiet", unit[-1], "--", *self._flags_of(unit)]
+        return [CLANG_TIDY, "--quiet", unit[-1], "--", *self._flags_of(unit)]
 
     def _entry(self, unit: Unit, inputs: list[str]) -> Path:
         key = hashlib.sha256(self._version)

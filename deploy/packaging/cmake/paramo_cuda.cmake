@@ -17,9 +17,21 @@ find_package(CUDAToolkit 12 QUIET)
 set(cuda_error "CUDA toolkit 12 or later with cuBLAS was not found; set CUDAToolkit_ROOT")
 set(cuda_failed TRUE)
 if(CUDAToolkit_FOUND AND CUDAToolkit_NVCC_EXECUTABLE AND TARGET CUDA::cublas)
-  # Fails if nvcc does not support the host compiler.
-  execute_process(COMMAND ${CUDAToolkit_NVCC_EXECUTABLE} -x cu -E /dev/null
-    RESULT_VARIABLE cuda_failed ERROR_VARIABLE cuda_error OUTPUT_QUIET)
+  # CUDA 13 supports GCC only up to 15, so the one .cu file may need an older compiler.
+  set(hosts ${CMAKE_CXX_COMPILER} g++-15 g++-14 g++-13 g++-12)
+  if(DEFINED ENV{NVCC_CCBIN})
+    set(hosts $ENV{NVCC_CCBIN})
+  endif()
+  list(JOIN hosts ", " names)
+  set(cuda_error "nvcc works with none of ${names}; set NVCC_CCBIN to a compiler that it supports")
+  foreach(host IN LISTS hosts)
+    set(PARAMO_NVCC ${CUDAToolkit_NVCC_EXECUTABLE} -ccbin ${host})
+    execute_process(COMMAND ${PARAMO_NVCC} -x cu -E /dev/null
+      RESULT_VARIABLE cuda_failed OUTPUT_QUIET ERROR_QUIET)
+    if(NOT cuda_failed)
+      break()
+    endif()
+  endforeach()
 endif()
 if(cuda_failed)
   if(cuda_mode STREQUAL ON)
@@ -72,8 +84,9 @@ function(paramo_cuda_module name)
   endif()
 endfunction()
 
-# Adds a .cu file to `target`. CMake's CUDA language is not enabled, because it
-# supports C++20 only from CMake 3.25.2.
+# Adds a .cu file to `target`. The file and its headers are C++20, the newest
+# standard of nvcc. CMake's CUDA language would link the module with nvcc's older
+# host compiler and its C++ library.
 function(paramo_cuda_source target source)
   foreach(arch ${PARAMO_CUDA_ARCHITECTURES})
     list(APPEND code -gencode=arch=compute_${arch},code=sm_${arch})
@@ -82,7 +95,7 @@ function(paramo_cuda_source target source)
   get_filename_component(name ${source} NAME)
   set(object ${CMAKE_CURRENT_BINARY_DIR}/${name}.o)
   add_custom_command(OUTPUT ${object} DEPENDS ${source} DEPFILE ${object}.d VERBATIM
-    COMMAND ${CUDAToolkit_NVCC_EXECUTABLE} -std=c++20 -O1 --fmad=false ${code} ${ptx}
+    COMMAND ${PARAMO_NVCC} -std=c++20 -O1 --fmad=false ${code} ${ptx}
       -Werror=cross-execution-space-call -Xcompiler=-fPIC -I${PROJECT_SOURCE_DIR}
       -MD -MF ${object}.d -c ${CMAKE_CURRENT_SOURCE_DIR}/${source} -o ${object})
   target_sources(${target} PRIVATE ${object})

@@ -1,6 +1,6 @@
 # Writes the CTest tests of one paramo_test() to OUTPUT, after PROGRAM is linked.
 # If the program is shared, FOLDER and FILES name the sources whose cases count.
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 execute_process(COMMAND ${EMULATOR} ${PROGRAM} --gtest_list_tests
   --gtest_output=xml:${OUTPUT}.xml OUTPUT_QUIET COMMAND_ERROR_IS_FATAL ANY)
 file(READ ${OUTPUT}.xml listing)

@@ -30,6 +30,7 @@ function(paramo_start_quickly target)
   endif()
   # LLD takes each symbol from the first library that has it, even from one that
   # precedes the objects, and then drops the shared libraries as unused.
-  target_link_options(${target} PRIVATE -fuse-ld=lld -Wl,--as-needed ${archives} ${abseil})
+  set_target_properties(${target} PROPERTIES LINKER_TYPE LLD)
+  target_link_options(${target} PRIVATE -Wl,--as-needed ${archives} ${abseil})
   target_link_libraries(${target} PRIVATE gRPC::grpc)  # names what the archives need
 endfunction()

@@ -26,7 +26,7 @@ set(PARAMO_TEST_OPTIONS $<$<CONFIG:Release>:-Og>)
 # LLD links each of the hundred test programs in 0.2 s, and GNU ld in 1.4 s.
 find_program(PARAMO_LLD ld.lld)
 if(PARAMO_LLD)
-  set(PARAMO_TEST_LINK_OPTIONS $<$<CONFIG:Release>:-fuse-ld=lld>)
+  set(PARAMO_TEST_LINKER $<$<CONFIG:Release>:LLD>)
 endif()
 
 function(_paramo_pch target owner)

@@ -46,7 +46,7 @@ function(_paramo_test_program program)
   _paramo_make_pch_owner(paramo_test_pch <gtest/gtest.h> <gmock/gmock.h>)
   _paramo_pch(${program} paramo_test_pch)
   target_compile_options(${program} PRIVATE ${PARAMO_TEST_OPTIONS})
-  target_link_options(${program} PRIVATE ${PARAMO_TEST_LINK_OPTIONS})
+  set_target_properties(${program} PROPERTIES LINKER_TYPE "${PARAMO_TEST_LINKER}")
   target_compile_definitions(${program} PRIVATE
     PARAMO_SOURCE_DIR="${PROJECT_SOURCE_DIR}" PARAMO_BINARY_DIR="${PROJECT_BINARY_DIR}/bin")
   # All sources are known only at the end of the directory.

@@ -2,11 +2,17 @@
 
 option(PARAMO_BUILD_TESTS "Build tests, test tools and benchmarks" ON)
 option(PARAMO_PCH "Use precompiled headers" ON)
-option(PARAMO_WERROR "Treat warnings as errors" OFF)
 option(PARAMO_FUZZ "Build tests/fuzz with libFuzzer (clang only)" OFF)
 set(PARAMO_SANITIZE "" CACHE STRING "Sanitizers to build with: address,undefined or thread")
 
-set(CMAKE_CXX_STANDARD 20)
+if(CMAKE_CXX_COMPILER_ID STREQUAL GNU AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 16)
+  message(FATAL_ERROR "Paramo needs GCC 16 or later, but ${CMAKE_CXX_COMPILER} is "
+    "${CMAKE_CXX_COMPILER_VERSION}. Set CXX to a newer one, and delete ${PROJECT_BINARY_DIR}; "
+    "see docs/start/install.md.")
+endif()
+
+set(CMAKE_CXX_STANDARD 23)
+set(CMAKE_CXX_SCAN_FOR_MODULES OFF)  # there are none, and the scan preprocesses every file
 set(CMAKE_CXX_STANDARD_REQUIRED ON)
 set(CMAKE_CXX_EXTENSIONS OFF)
 set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
@@ -22,9 +28,6 @@ add_compile_options(-Wall -Wextra -fno-omit-frame-pointer -pthread)
 # Everything is position-independent, for the Python module. Without this GCC
 # inlines no function that another library might replace, not even within its file.
 add_compile_options(-fno-semantic-interposition)
-if(PARAMO_WERROR)
-  add_compile_options(-Werror)
-endif()
 
 # Rows must come out bit-identical on every replica, so the compiler may not
 # fuse a*b+c on its own (-ffp-contract=off), and every rule uses an explicit

@@ -4,7 +4,6 @@ set(CMAKE_CXX_COMPILER ${prefix}/bin/${CMAKE_HOST_SYSTEM_PROCESSOR}-conda-linux-
 set(CMAKE_PREFIX_PATH ${prefix})
 set(CMAKE_IGNORE_PREFIX_PATH / /usr)
 set(ENV{PKG_CONFIG_PATH} ${CMAKE_CURRENT_LIST_DIR}/pkgconfig)
-set(CMAKE_CXX_SCAN_FOR_MODULES OFF)
 
 set(CMAKE_CXX_FLAGS_INIT "-isystem ${prefix}/include -ffunction-sections -fdata-sections")
 foreach(kind EXE MODULE SHARED)

@@ -44,7 +44,7 @@ def lint(*arguments, **environment):
 def repository(tmp_path, monkeypatch):
     """A released repository in which every file has findings."""
     pytest.importorskip("ruff", reason="the linters are not installed")
-    if not shutil.which("clang-tidy"):
+    if not shutil.which("clang-tidy-22"):
         pytest.skip("clang-tidy is not installed")
     monkeypatch.chdir(tmp_path)
     for name in (".clang-tidy", ".clang-format", ".gitignore", "ruff.toml",
@@ -133,7 +133,7 @@ def test_grouped_sources_build_and_are_all_linted(repository):
     for name, helper in ("a", "Same"), ("b", "Same"), ("c", "Other"):
         write(f"{name}.cc",
               f"static double {helper}(int n) {{ return 1.0 * (n / 2); }}\n")
-    write("CMakeLists.txt", "cmake_minimum_required(VERSION 3.22)\n"
+    write("CMakeLists.txt", "cmake_minimum_required(VERSION 4.4)\n"
           "project(p CXX)\n"
           f"include({SOURCE}/deploy/packaging/cmake/paramo_unity.cmake)\n"
           "add_library(p a.cc b.cc c.cc)\n_paramo_unity(p)\n")
@@ -155,7 +155,7 @@ def test_only_conflicting_declarations_split_a_group(
         repository, first, second, objects):
     write("a.cc", f"// a\n{first}\n")
     write("b.cc", f"// b\n{second}\n")
-    write("CMakeLists.txt", "cmake_minimum_required(VERSION 3.22)\n"
+    write("CMakeLists.txt", "cmake_minimum_required(VERSION 4.4)\n"
           "project(p CXX)\n"
           f"include({SOURCE}/deploy/packaging/cmake/paramo_unity.cmake)\n"
           "add_library(p a.cc b.cc)\n_paramo_unity(p)\n")

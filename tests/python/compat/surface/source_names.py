@@ -20,7 +20,7 @@ def read_headers(source):
     """Returns the public declarations in Clang's syntax tree of the SDK."""
     root = source / "client/include"
     # The package of clang-tidy installs Clang beside it, outside PATH.
-    clang = Path(shutil.which("clang-tidy")).resolve().with_name("clang++")
+    clang = Path(shutil.which("clang-tidy-22")).resolve().with_name("clang++")
     text = subprocess.check_output(
         [clang, "-std=c++20", "-fsyntax-only", f"-I{root}", "-xc++", "-"]
         + ["-Xclang", "-ast-dump=json", "-Xclang", "-ast-dump-filter=paramo"],
