@@ -19,9 +19,8 @@ namespace {
 Result<PushAck> Send(const PushPart& part, const PushOptions& options) {
   client::CallOptions call;
   call.deadline = options.deadline;
-  return client::RunBlocking([&] {
-    return part.handle->core->Push({&part, 1}, {}, call);
-  });
+  return client::RunBlocking(
+      [&] { return part.handle->core->Push({&part, 1}, {}, call); });
 }
 
 // Reads `part`, and the state of its rows, batch.keys, into `batch`.

@@ -308,7 +308,7 @@ void Network::Poll(bool accept) {
   }
   const bool ready = std::ranges::any_of(channels_, &Channel::ready);
   if (::poll(events.data(), events.size(), ready ? 0 : kTickMs) <= 0) return;
-  for (size_t index = 2; Channel & channel : channels_) {
+  for (size_t index = 2; Channel& channel : channels_) {
     if (events[index++].revents != 0) channel.ready = true;
   }
   if (eventfd_t count = 0; events[0].revents != 0) {

@@ -241,7 +241,7 @@ class DirectoryStore final : public BlobStore {
   absl::StatusOr<uint64_t> RegularFileSize(const Descriptor& folder,
                                            const std::string& key) const {
     const std::string path = UrlOf(key);
-    struct stat info {};
+    struct stat info{};
     if (::fstatat(folder.get(), NameOf(key).c_str(), &info,
                   AT_SYMLINK_NOFOLLOW) != 0) {
       return Failure("open", path);
@@ -263,7 +263,7 @@ class DirectoryStore final : public BlobStore {
           absl::StartsWith(name, kUncommittedPrefix)) {
         continue;
       }
-      struct stat info {};
+      struct stat info{};
       if (::fstatat(opened.get(), name.c_str(), &info, AT_SYMLINK_NOFOLLOW)) {
         if (errno == ENOENT) continue;
         return Failure("list", path);

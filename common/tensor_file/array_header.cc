@@ -37,7 +37,7 @@ constexpr ElementType kTypes[] = {
     {"u4", "U32", Kind::kUnsigned, 4}, {"u8", "U64", Kind::kUnsigned, 8},
 };
 
-void SetType(absl::string_view ElementType::*spelling, absl::string_view name,
+void SetType(absl::string_view ElementType::* spelling, absl::string_view name,
              ArrayHeader& header) {
   for (const ElementType& type : kTypes) {
     if (type.*spelling != name) continue;

@@ -130,7 +130,7 @@ TensorFile::TensorFile(std::string path)
     : path_(std::move(path)), archive_(nullptr, zip_discard) {}
 
 absl::StatusOr<TensorFile> TensorFile::Open(const std::string& path) {
-  struct stat info {};
+  struct stat info{};
   if (::stat(path.c_str(), &info) != 0) {
     return ErrnoStatus(errno, "cannot open");
   }

@@ -14,7 +14,7 @@ struct Ranking {
   double share = 0;
 };
 
-Ranking Rank(const ServerLoad& load, double ServerLoad::Table::*amount) {
+Ranking Rank(const ServerLoad& load, double ServerLoad::Table::* amount) {
   Ranking ranking;
   double total = 0;
   for (const auto& [id, table] : load.tables) {

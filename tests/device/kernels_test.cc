@@ -14,11 +14,9 @@ namespace paramo {
 namespace {
 
 template <typename Pointer>
-constexpr bool kReadable = requires(Pointer p) {
-  *p;
-}
-|| requires(Pointer p) { p[0]; }
-|| std::is_convertible_v<Pointer, const void*>;
+constexpr bool kReadable = requires(Pointer p) { *p; } || requires(Pointer p) {
+  p[0];
+} || std::is_convertible_v<Pointer, const void*>;
 static_assert(kReadable<float*> && !kReadable<DeviceFloats>);
 
 // Runs each method of Compute as upload, kernel and download.

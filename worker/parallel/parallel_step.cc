@@ -88,7 +88,7 @@ absl::Status ParallelStep::ReadBatch(uint64_t step) {
 absl::Status ParallelStep::RunSchedule() {
   const ParallelSettings& settings = work_.job.parallel;
   std::vector<MicroBatch> micro_batches(settings.micro_batches);
-  for (size_t i = 0; MicroBatch & micro : micro_batches) {
+  for (size_t i = 0; MicroBatch& micro : micro_batches) {
     micro.examples = IndexRange::Piece(batch_.size, i++, micro_batches.size());
   }
   PostReceives(micro_batches);

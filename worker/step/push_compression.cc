@@ -35,7 +35,7 @@ std::vector<PushPart> PushCompression::Compress(std::vector<PushPart> parts,
     CopyResiduals(before_push_);
     clock_after_push_ = clock + 1;
   }
-  for (size_t tensor = 0; PushPart & part : parts) {
+  for (size_t tensor = 0; PushPart& part : parts) {
     if (part.whole) part.Compressed(compressors_[tensor++]);
   }
   return parts;

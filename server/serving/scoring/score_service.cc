@@ -72,7 +72,7 @@ HttpResponse ScoreService::Answer(const RestRequest& request) {
   if (request.method == "POST" && request.path.ends_with("/infer")) {
     metrics_.RecordRequest(options_.clock.Now() - start, status);
     metrics_.RecordResponse(absl::IsUnauthenticated(status) ? Outcome::kInvalid
-                            : is_late                       ? Outcome::kLate
+                            : is_late ? Outcome::kLate
                                       : OutcomeOf(status));
   }
   if (!status.ok()) return ErrorResponse(status);

@@ -491,7 +491,7 @@ absl::StatusOr<ParquetFile> ParquetFile::Open(const DataFile& file) {
   }
   PARAMO_ASSIGN_OR_RETURN(const auto source, ByteSource::Open(file));
   absl::StatusOr<std::unique_ptr<ParquetFooter>> footer;
-  reinterpret_cast<ParquetEntry*> (**entry)(InputOf(*source), &footer);
+  reinterpret_cast<ParquetEntry*>(**entry)(InputOf(*source), &footer);
   if (!footer.ok()) return ExplainFooter(*source, footer.status());
 
   ParquetFile opened;

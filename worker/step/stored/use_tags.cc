@@ -116,7 +116,7 @@ absl::Status UseTags::ReadWeights(std::span<UsedKey> keys) const {
   const size_t dim = weights_.dim();
   std::vector<float> rows(known.size() * dim);
   PARAMO_RETURN_IF_ERROR(FromClient(weights_.Pull(known, rows)));
-  for (size_t row = 0; UsedKey & key : keys) {
+  for (size_t row = 0; UsedKey& key : keys) {
     if (key.uses.earlier > 0) key.uses.weight = rows[++row * dim - 1];
   }
   return absl::OkStatus();

@@ -138,15 +138,9 @@ std::map<std::string, Fault> FaultsByAlert() {
        {[](Cluster& c) { c.Set(0, "paramo_coordinator_state_version", 0); },
         "no leader among: c"}},
       {"ParamoShardsOffline",
-       {[](Cluster& c) {
-          c.Stop({1, 2, 3});
-        },
-        "0 of 1 serving, 1 offline"}},
+       {[](Cluster& c) { c.Stop({1, 2, 3}); }, "0 of 1 serving, 1 offline"}},
       {"ParamoShardsReadOnly",
-       {[](Cluster& c) {
-          c.Stop({2, 3});
-        },
-        "0 of 1 serving, 1 read-only"}},
+       {[](Cluster& c) { c.Stop({2, 3}); }, "0 of 1 serving, 1 read-only"}},
       {"ParamoShardsUnderReplicated",
        {[](Cluster& c) { c.state.set_replicas(4); },
         "1 of 1 shards have fewer than 4 replicas"}},
@@ -236,9 +230,7 @@ std::map<std::string, Fault> FaultsByAlert() {
         },
         "push on s1, s2: no memory"}},
       {"ParamoWorkStalled",
-       {[](Cluster& c) {
-          c.seen.processes[0].troubles = {{"drain", "stuck"}};
-        },
+       {[](Cluster& c) { c.seen.processes[0].troubles = {{"drain", "stuck"}}; },
         "drain on c: stuck"}},
       {"ParamoReplicasDamaged",
        {[](Cluster& c) { c.Set(2, "paramo_damaged_shards", 1); },

@@ -19,13 +19,9 @@ TEST(AgeLimits, WarnsAtThreeQuartersAndNamesTheRemedy) {
   static const v1::JobReport kWaiting;
   const std::tuple<size_t, const char*, Fill> limits[] = {
       {versions::kVersionsMax, "model prune",
-       [](auto& c, size_t n) {
-         c.seen.registries.push_back({"m", n, 0});
-       }},
+       [](auto& c, size_t n) { c.seen.registries.push_back({"m", n, 0}); }},
       {versions::kRegistryBytesMax, "model prune",
-       [](auto& c, size_t n) {
-         c.seen.registries.push_back({"m", 0, n});
-       }},
+       [](auto& c, size_t n) { c.seen.registries.push_back({"m", 0, n}); }},
       {kTablesMax, "model delete",
        [](auto& c, size_t n) {
          while (n-- > 0) c.state.add_tables();

@@ -35,7 +35,7 @@ ReturningCopy Member(Lsn last, std::optional<LossCause> claimed = {}) {
 }
 
 template <typename Value, typename Field>
-Value With(Value value, Field Value::*field, Field content) {
+Value With(Value value, Field Value::* field, Field content) {
   value.*field = content;
   return value;
 }

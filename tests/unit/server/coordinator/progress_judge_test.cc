@@ -16,8 +16,7 @@ class ProgressJudgeTest : public ::testing::Test {
   using Each = std::function<void(absl::Duration elapsed)>;
 
   // Calls `each` and then Tick every 50 ms.
-  void Pass(
-      double seconds, const Each& each = [](absl::Duration) {}) {
+  void Pass(double seconds, const Each& each = [](absl::Duration) {}) {
     const absl::Duration start = now_;
     while (now_ - start < absl::Seconds(seconds)) {
       now_ += absl::Milliseconds(50);

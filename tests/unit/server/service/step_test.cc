@@ -110,9 +110,7 @@ TEST(StepTest, TheShardsNextTaskFindsTheRoundFinished) {
   const std::function<void(StepServer&)> tasks[] = {
       [](StepServer& server) { server.shard().Post([] {}); },
       [](StepServer& server) { server.shard().Checksum(); },
-      [](StepServer& server) {
-        server.Send({server.Pull({{1, {0}}})});
-      },
+      [](StepServer& server) { server.Send({server.Pull({{1, {0}}})}); },
       [](StepServer& server) {
         server.Send({server.Push({{1, {0}, {}, wire::Form::kDelete}})});
       }};

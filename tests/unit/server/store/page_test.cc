@@ -95,7 +95,9 @@ TEST(RunList, DecodesWhatWasEncoded) {
 TEST(RunList, RejectsMalformedLists) {
   const std::string good = EncodeRunSet(SetOfExtents({{1, 0, 3, 40, 10880}}));
   for (const std::string& bytes : {
-           std::string(), good.substr(0, good.size() - 1), good + "x",
+           std::string(),
+           good.substr(0, good.size() - 1),
+           good + "x",
            WithWord(good, 0, 2),     // another format
            WithWord(good, 4, ~0U),   // too many runs
            WithWord(good, 24, ~0U),  // page numbers overflow
