@@ -212,9 +212,8 @@ std::vector<health::Process> FetchServers(client::Control& control,
 }
 
 std::string NoLeaderText(const std::vector<health::Process>& processes) {
-  const bool is_named =
-      std::ranges::count(processes, health::Process::kCoordinator,
-                         &health::Process::role) > 0;
+  const bool is_named = std::ranges::contains(
+      processes, health::Process::kCoordinator, &health::Process::role);
   if (!is_named ||
       std::ranges::any_of(processes, health::IsServingCoordinator)) {
     return "";

@@ -159,7 +159,7 @@ std::vector<std::string> ListWords(const std::string& group) {
   for (const Command& command : kCommands) {
     if (!group.empty() && group != command.group) continue;
     const char* word = group == command.group ? command.name : command.group;
-    if (std::ranges::count(words, word) == 0) words.emplace_back(word);
+    if (!std::ranges::contains(words, word)) words.emplace_back(word);
   }
   return words;
 }

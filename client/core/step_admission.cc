@@ -48,7 +48,7 @@ std::vector<KeyCheck> PlanKeyChecks(client::View& view,
 
 Status JudgeKeyChecks(const std::vector<KeyCheck>& checks) {
   for (const KeyCheck& check : checks) {
-    if (std::ranges::count(check.counters, 0U, &RowCounters::count) == 0) {
+    if (!std::ranges::contains(check.counters, 0U, &RowCounters::count)) {
       continue;
     }
     ErrorDetails details =

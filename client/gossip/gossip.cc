@@ -156,7 +156,7 @@ absl::StatusOr<std::unique_ptr<Gossip>> OpenPeer(GossipOptions options,
       const Address address,
       ChooseAdvertisedAddress(options.advertise, endpoint.address(), seeds));
   // A peer that was pointed at others must not start a group of its own.
-  if (!seeds.empty() && std::ranges::count(seeds, address.ToString()) == 0) {
+  if (!seeds.empty() && !std::ranges::contains(seeds, address.ToString())) {
     options.size = std::max(options.size, 2u);
   }
   options.seeds = std::move(seeds);

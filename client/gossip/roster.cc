@@ -28,7 +28,7 @@ void Roster::Publish(const Message& own, const Addresses& targets, Kind kind) {
   for (auto& [address, peer] : peers_) {
     const bool awaited = peer.waiting && own.header.round >= peer.last.round;
     if (awaited) peer.waiting = false;
-    if (std::ranges::count(targets, address) > 0) {
+    if (std::ranges::contains(targets, address)) {
       peer.has_share = true;
       Tell(address, kind);
     } else if (awaited || announce) {

@@ -36,7 +36,7 @@ absl::StatusOr<StoredModel> ReadForDeletion(const Catalog& catalog,
   const auto is_staged = [&](const auto& table) {
     return IsStagingFor(table.first, name);
   };
-  if (std::ranges::count(CandidateNames(catalog.tables()), name) > 0 ||
+  if (std::ranges::contains(CandidateNames(catalog.tables()), name) ||
       std::ranges::any_of(catalog.tables(), is_staged)) {
     return remains;
   }
@@ -120,7 +120,7 @@ absl::StatusOr<std::vector<std::string>> DescribeRemains(
   PARAMO_ASSIGN_OR_RETURN(const auto all, catalog.ReadAll());
   std::vector<std::string> remains;
   for (const auto& [table, user] : OtherUsers(all, {name})) {
-    if (std::ranges::count(model.info.tables, table) == 0) continue;
+    if (!std::ranges::contains(model.info.tables, table)) continue;
     remains.push_back(absl::StrCat("table ", table, " remains, because model ",
                                    Printable(user), " uses it"));
   }

@@ -23,7 +23,7 @@ struct TableAliases {
 
   bool AreNamedBy(const v1::ErasedKeys& erasure) const {
     const auto& tables = erasure.tables();
-    return tables.empty() || std::ranges::count(erasure.table_ids(), id) > 0 ||
+    return tables.empty() || std::ranges::contains(erasure.table_ids(), id) ||
            std::find_first_of(tables.begin(), tables.end(), names.begin(),
                               names.end()) != tables.end();
   }

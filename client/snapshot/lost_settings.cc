@@ -1,5 +1,7 @@
 #include "client/snapshot/lost_settings.h"
 
+#include <algorithm>
+
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "absl/time/time.h"
@@ -62,7 +64,7 @@ bool SavesTableOf(const v1::SnapshotSchedule& schedule,
     return HasTableUnder(manifest, schedule.prefix());
   }
   return absl::c_any_of(manifest.tables(), [&](const auto& table) {
-    return absl::c_linear_search(schedule.tables(), table.spec().name());
+    return std::ranges::contains(schedule.tables(), table.spec().name());
   });
 }
 

@@ -35,7 +35,7 @@ bool IsUnfinished(const v1::JobReport& job) {
 
 bool Ignores(const RestoreOptions& options, const std::string& job) {
   return !options.only_jobs.empty() &&
-         std::ranges::count(options.only_jobs, job) == 0;
+         !std::ranges::contains(options.only_jobs, job);
 }
 
 JobScope ScopeOf(const RestoreSelection& selection,
@@ -235,7 +235,7 @@ std::map<std::string, std::string> ChooseNewNames(
         renamed != options.rename.end()) {
       chosen[name] = renamed->second;
     } else if (options.tables.empty() ||
-               std::ranges::count(options.tables, name) > 0) {
+               std::ranges::contains(options.tables, name)) {
       chosen[name] = options.prefix + name;
     } else {
       continue;

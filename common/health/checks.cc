@@ -253,7 +253,7 @@ Result Replicas(const Observation& seen) {
                        : ""),
         AdviseOnMissingReplicas(seen.state, wanted)};
   }
-  if (wanted == 0 || std::ranges::count(all, v1::SHARD_HEALTH_OK) == 0) {
+  if (wanted == 0 || !std::ranges::contains(all, v1::SHARD_HEALTH_OK)) {
     return std::nullopt;
   }
   const auto servers =

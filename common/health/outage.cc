@@ -60,7 +60,7 @@ std::optional<Outage> ExplainDamage(const v1::ClusterState& state,
                                     const v1::Shard& shard) {
   for (const v1::Server& server : state.servers()) {
     if (IsRetired(server) ||
-        std::ranges::count(server.damaged_shards(), shard.id()) == 0) {
+        !std::ranges::contains(server.damaged_shards(), shard.id())) {
       continue;
     }
     return Outage{

@@ -28,7 +28,7 @@ bool IsRetired(const v1::Server& server) {
 }
 
 bool IsOutdated(const v1::Shard& shard, uint32_t server) {
-  return std::ranges::count(shard.outdated(), server) > 0;
+  return std::ranges::contains(shard.outdated(), server);
 }
 
 const v1::FormerIncarnation* FindProof(const v1::Server& server,
@@ -36,7 +36,7 @@ const v1::FormerIncarnation* FindProof(const v1::Server& server,
   const auto replica =
       std::ranges::find(shard.in_sync(), server.id(), &v1::Replica::server);
   if (replica == shard.in_sync().end() ||
-      std::ranges::count(server.damaged_shards(), shard.id()) > 0) {
+      std::ranges::contains(server.damaged_shards(), shard.id())) {
     return nullptr;
   }
   for (const v1::FormerIncarnation& former : server.former_incarnations()) {
@@ -53,7 +53,7 @@ bool HasIntactReplica(const v1::ClusterState& state, const v1::Shard& shard) {
         server->status() == v1::SERVER_STATUS_UP &&
         server->incarnation() == replica.incarnation() &&
         !IsOutdated(shard, replica.server()) &&
-        std::ranges::count(server->damaged_shards(), shard.id()) == 0) {
+        !std::ranges::contains(server->damaged_shards(), shard.id())) {
       return true;
     }
   }

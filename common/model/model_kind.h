@@ -27,7 +27,7 @@ struct ModelKind {
   std::vector<SparseTable> (*tables)(const FeatureModelOptions&) = nullptr;
 
   bool HasOption(absl::string_view key) const {
-    return std::ranges::find(options, key) != options.end();
+    return std::ranges::contains(options, key);
   }
 };
 

@@ -194,7 +194,7 @@ std::optional<std::vector<Key>> ListIndex::Propose(
   const float floor = candidates.floor();
   std::vector<uint32_t> others;
   for (uint32_t list = 0; list < lists; ++list) {
-    if (bounds[list] >= floor && std::ranges::count(leaders, list) == 0) {
+    if (bounds[list] >= floor && !std::ranges::contains(leaders, list)) {
       others.push_back(list);
     }
   }

@@ -34,7 +34,7 @@ absl::Status BadList(const absl::Status& cause) {
 }
 
 bool IsNullWord(absl::string_view text) {
-  return std::ranges::find(kNullWords, text) != std::end(kNullWords);
+  return std::ranges::contains(kNullWords, text);
 }
 
 // pandas converts 64-bit integers to doubles if their column has a null.

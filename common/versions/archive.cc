@@ -145,7 +145,7 @@ absl::Status FindArchive(BlobStore& store, uint64_t sequence,
     const Origin& one = files[i - 1];
     // The writer of an index may have lost its race, or been killed.
     if (one.name.ends_with(".index") &&
-        (std::ranges::count(file.commits, one.id) > 0 ||
+        (std::ranges::contains(file.commits, one.id) ||
          one.sequence + file.commits.size() <= sequence)) {
       file.index = one.name;
       break;

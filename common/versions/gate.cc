@@ -133,7 +133,7 @@ absl::Status CheckGate(const VersionList& list, const std::string& alias,
   const auto found = list.aliases.find(alias);
   const std::vector<uint64_t> stack =
       found == list.aliases.end() ? std::vector<uint64_t>() : found->second;
-  if (std::ranges::count(stack, version.number) > 0) return absl::OkStatus();
+  if (std::ranges::contains(stack, version.number)) return absl::OkStatus();
   std::string reason = CompareLabels(list, stack, version);
   if (reason.empty()) {
     reason = CompareLosses(version, "log loss", "start_log_loss",

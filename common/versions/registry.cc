@@ -119,7 +119,7 @@ absl::StatusOr<bool> TryCommit(BlobStore& store, const Head& head, uint64_t id,
   if (!absl::IsAlreadyExists(put)) PARAMO_RETURN_IF_ERROR(put);
   PARAMO_ASSIGN_OR_RETURN(const Head now,
                           FetchHead(store, RegistryCache::kRecent));
-  if (std::ranges::count(now.file.commits, id) == 0) {
+  if (!std::ranges::contains(now.file.commits, id)) {
     if (now.sequence() <= head.sequence() + kCommitIdsKept) return false;
     return absl::UnavailableError("this process stalled for too many changes");
   }

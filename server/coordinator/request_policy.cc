@@ -1,5 +1,7 @@
 #include "server/coordinator/request_policy.h"
 
+#include <algorithm>
+
 #include <google/protobuf/text_format.h>
 
 #include "absl/strings/str_cat.h"
@@ -200,7 +202,7 @@ void AuditLog::Record(const Call& call, const absl::Status& result) {
                       call.request.substr(0, kRequestBytesMax));
   if (call.method == "CreateSnapshot") {
     MutexLock lock(mu_);
-    if (std::ranges::count(snapshots_, line) > 0) return;
+    if (std::ranges::contains(snapshots_, line)) return;
     snapshots_.push_back(line);
     if (snapshots_.size() > kSnapshotsRemembered) snapshots_.pop_front();
   }

@@ -119,7 +119,7 @@ void SiteTimes::Observe(const Round* round, absl::Duration now,
   warning_.clear();
   for (const v1::WorkerReport& worker : involved.workers()) {
     if (!watch_.is_alarming() ||
-        std::ranges::count(watch_.holdup().workers(), worker.worker()) == 0) {
+        !std::ranges::contains(watch_.holdup().workers(), worker.worker())) {
       continue;
     }
     const char* start =

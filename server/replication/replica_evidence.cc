@@ -35,14 +35,14 @@ void Replica::NoteConflict() {
 }
 
 void Replica::UpdateConflict(const ShardConfig& config) {
-  if (std::ranges::count(config.in_sync, options_.self) > 0) {
+  if (std::ranges::contains(config.in_sync, options_.self)) {
     // The coordinator judges an in-sync replica, and begins a term if it wins.
     conflicts_ &= !config.fencing && config.term == config_.term &&
                   config.history == history_;
     return;
   }
   const bool is_listed =
-      std::ranges::count(config.conflicting, options_.self.server) > 0;
+      std::ranges::contains(config.conflicting, options_.self.server);
   const ReturningCopy copy = {
       .is_of_history = config.history == history_,
       .is_damaged = damaged_,
@@ -53,9 +53,9 @@ void Replica::UpdateConflict(const ShardConfig& config) {
   const ReturnCase& judged = JudgeReturn(copy, shard);
   const bool is_kept = judged.verdict == ReturnVerdict::kIsKept;
   const bool begins_to_learn =
-      std::ranges::count(config.learners, options_.self) > 0 &&
-      std::ranges::count(pending_ ? pending_->learners : config_.learners,
-                         options_.self) == 0;
+      std::ranges::contains(config.learners, options_.self) &&
+      !std::ranges::contains(pending_ ? pending_->learners : config_.learners,
+                             options_.self);
   if (last() > 0 && (is_kept ? !conflicts_ : begins_to_learn)) {
     listener_.OnJudged(judged);
   }
@@ -74,7 +74,7 @@ CopyEnd Replica::FindLastChange() const {
 void Replica::ReportEvidence() {
   if (restart_.is_outdated() && role_ == Role::kBackup) ReportDamage();
   if (conflicts_ &&
-      std::ranges::count(config_.conflicting, options_.self.server) == 0) {
+      !std::ranges::contains(config_.conflicting, options_.self.server)) {
     Report(ReplicaReport::Kind::kConflict);
   }
 }

@@ -54,7 +54,7 @@ PeerSurvey PeerWatch::Survey(uint64_t version) const {
       causes[shard] = absl::StrCat("does not respond: ", peer.status.message());
     } else if (const std::string cause = CompareRows(peer); !cause.empty()) {
       causes[shard] = absl::StrCat("is missing: ", peer.address, cause);
-    } else if (std::ranges::count(reply.loaded(), version) > 0) {
+    } else if (std::ranges::contains(reply.loaded(), version)) {
       covered[shard] = true;
     } else if (reply.version() != 0) {
       survey.some_lag |= reply.problem().empty();

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "absl/algorithm/container.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "server/shard/holds.h"
 
@@ -91,7 +90,7 @@ void ShardCut::ReportSessions(const CutLimits& limits,
     if (member != nullptr && member->job->has_rounds()) continue;
     v1::HoldReply::Session& out = (*reply.mutable_sessions())[id];
     out.set_sections(out.sections() + static_cast<uint32_t>(session.last()));
-    if (!absl::c_linear_search(out.colours(), session.colour())) {
+    if (!std::ranges::contains(out.colours(), session.colour())) {
       out.add_colours(session.colour());
     }
     // The calls that reached an idle session are over, complete or not.
@@ -114,7 +113,7 @@ void ShardCut::Report(const v1::CapturePlan& plan, v1::HoldReply& reply,
   const Lsn since = plan.shards().at(shard_.id());
   for (const auto& [table, incremental] : plan.tables()) {
     if (incremental && !Tracks(table, since) &&
-        !absl::c_linear_search(reply.untracked_tables(), table)) {
+        !std::ranges::contains(reply.untracked_tables(), table)) {
       reply.add_untracked_tables(table);
     }
   }

@@ -121,7 +121,7 @@ absl::Status SnapshotAgent::Hold(const v1::HoldRequest& request,
     reply.set_state_version(*versions.begin());
   }
   for (const TableId table : TablesWithUnknownParent(plan)) {
-    if (!absl::c_linear_search(reply.untracked_tables(), table)) {
+    if (!std::ranges::contains(reply.untracked_tables(), table)) {
       reply.add_untracked_tables(table);
     }
   }

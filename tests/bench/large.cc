@@ -140,7 +140,7 @@ class LargeBench final : public Bench {
   }
 
   bool Runs(const char* phase) const {
-    return std::ranges::count(skip_, phase) == 0;
+    return !std::ranges::contains(skip_, phase);
   }
 
   TrialOptions OptionsFor(uint64_t rows) {

@@ -135,7 +135,7 @@ absl::Status Trial::Snapshot() {
 absl::Status Trial::Restart() {
   PARAMO_ASSIGN_OR_RETURN(const std::vector<float> before, Probe());
   // Gradients are positive, so only a missing row has a value of 0.
-  if (std::ranges::count(before, 0.0F) > 0) {
+  if (std::ranges::contains(before, 0.0F)) {
     return absl::DataLossError("probed rows are missing before the restart");
   }
   servers_->KillFrom(0);

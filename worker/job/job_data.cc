@@ -57,7 +57,7 @@ void ReadDateOrders(YamlMap& data, ExampleFormat& format) {
       format.numeric, [](auto& name) { return absl::StrContains(name, '*'); });
   const auto read = [&](const std::string& name,
                         const YamlNode& node) -> absl::Status {
-    if (!has_pattern && std::ranges::count(format.numeric, name) == 0) {
+    if (!has_pattern && !std::ranges::contains(format.numeric, name)) {
       return node.Error("column " + Quoted(name) + " is not in data.numeric");
     }
     PARAMO_ASSIGN_OR_RETURN(const std::string text, YamlText(node));

@@ -51,7 +51,7 @@ bool IsBuiltIn(absl::string_view name) {
       "stopping", "checkpoint", "residuals", "model",  "uses",   kJoinedTable};
   if (!absl::ConsumePrefix(&name, "best0."))
     absl::ConsumePrefix(&name, "best1.");
-  return std::ranges::count(kNames, name) > 0 ||
+  return std::ranges::contains(kNames, name) ||
          (name.size() > 1 && (name[0] == 'w' || name[0] == 'b') &&
           name.find_first_not_of("0123456789", 1) == absl::string_view::npos);
 }
@@ -142,7 +142,7 @@ absl::Status CheckNoTableLost(Cluster& cluster, const JobFile& job,
                           ListBuiltInTables(cluster, job.table_prefix));
   std::vector<std::string> lost;
   for (const TableSpec& spec : specs) {
-    if (std::ranges::count(stored, spec.name) == 0) lost.push_back(spec.name);
+    if (!std::ranges::contains(stored, spec.name)) lost.push_back(spec.name);
   }
   if (lost.empty()) return absl::OkStatus();
   return absl::FailedPreconditionError(absl::StrCat(

@@ -66,7 +66,7 @@ absl::StatusOr<uint32_t> FindChosenServer(const v1::ClusterState& state,
                                           const std::string& text) {
   uint32_t server = 0;
   if (!absl::SimpleAtoi(text, &server)) return FindServerByName(state, text);
-  if (std::ranges::count(state.servers(), server, &v1::Server::id) > 0) {
+  if (std::ranges::contains(state.servers(), server, &v1::Server::id)) {
     return server;
   }
   return absl::NotFoundError(absl::StrCat("there is no server ", server,

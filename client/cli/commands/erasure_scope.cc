@@ -70,7 +70,7 @@ absl::StatusOr<std::vector<uint64_t>> ComputeValueKeys(
   std::vector<std::string> columns = format.categorical;
   columns.insert(columns.end(), format.multi_valued.begin(),
                  format.multi_valued.end());
-  if (std::ranges::count(columns, arguments.column) == 0) {
+  if (!std::ranges::contains(columns, arguments.column)) {
     return absl::InvalidArgumentError(absl::StrCat(
         "the model has no categorical or multi-valued column ",
         Quoted(arguments.column), "; it has ",
@@ -108,7 +108,7 @@ absl::Status AddFormerTables(Cluster& cluster, ErasureScope& scope) {
   scope.models = *std::move(models);
   for (const ModelInfo& owner : scope.models) {
     for (const Table& table : scope.tables) {
-      if (std::ranges::count(owner.tables, table.name()) == 0) continue;
+      if (!std::ranges::contains(owner.tables, table.name())) continue;
       PARAMO_ASSIGN_OR_RETURN(const auto names,
                               model::FormerNames::Fetch(cluster, owner.name));
       scope.former_tables.merge(names.Of(table.name()));
@@ -134,7 +134,7 @@ absl::Status AddKeyTables(Cluster& cluster, const std::string& prefix,
     const std::string former = PrefixOfKeyTable(table);
     const std::vector<std::string> names =
         former.empty() ? std::vector{table} : ListKeyTableNames(former);
-    if (std::ranges::count(scope.names, names) == 0) {
+    if (!std::ranges::contains(scope.names, names)) {
       scope.names.push_back(names);
     }
   }

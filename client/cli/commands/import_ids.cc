@@ -92,20 +92,20 @@ absl::StatusOr<bool> MayHoldIds(const TensorFile& file,
   // Without the folder of an archive member.
   const std::string member = array.name.substr(array.name.rfind('/') + 1);
   const std::string name = absl::AsciiStrToLower(member);
-  if (absl::c_linear_search(kIdNames, name)) return true;
+  if (std::ranges::contains(kIdNames, name)) return true;
   const std::vector<std::string> words = WordsOf(member);
   if (array.shape.empty()) return IsMapping(array, words);
-  const bool ends_in_id = absl::c_linear_search(kIdNames, words.back());
+  const bool ends_in_id = std::ranges::contains(kIdNames, words.back());
   if (ends_in_id && (array.shape[0] == rows || array.elements == rows)) {
     return true;
   }
   const bool named =
-      (ends_in_id || absl::c_linear_search(words, "id") ||
-       absl::c_linear_search(words, "ids")) &&
-      !absl::c_linear_search(kModelBuffers, name.substr(name.rfind('.') + 1));
+      (ends_in_id || std::ranges::contains(words, "id") ||
+       std::ranges::contains(words, "ids")) &&
+      !std::ranges::contains(kModelBuffers, name.substr(name.rfind('.') + 1));
   if (!named && !HasAboutOnePerRow(array, rows)) return false;
   if (array.is_integer()) return true;
-  if (IsText(array)) return !absl::c_linear_search(kVocabularyNames, name);
+  if (IsText(array)) return !std::ranges::contains(kVocabularyNames, name);
   if (!array.is_float()) return false;
   return HasWholeNumbers(file, array);
 }

@@ -272,7 +272,7 @@ class BatchFeed::Impl {
   void AddLease(const DataPosition& position)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_) {
     const uint64_t shard = position.data_shard;
-    if (std::ranges::count(leases_, shard, &Lease::data_shard) > 0) return;
+    if (std::ranges::contains(leases_, shard, &Lease::data_shard)) return;
     const uint64_t size = options_.spec.batches_per_data_shard;
     const uint64_t batches =
         shard < DataShards()

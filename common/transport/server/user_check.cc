@@ -49,7 +49,7 @@ bool IsGroupMember(uid_t user, gid_t group) {
     }
   }
   groups.resize(count);
-  return std::ranges::find(groups, group) != groups.end();
+  return std::ranges::contains(groups, group);
 }
 
 std::string DescribeAllowedUsers(uid_t own_user, const std::string& group) {

@@ -85,8 +85,8 @@ bool WasSilent(const v1::PollGroupRequest& request, const GroupEnding& ending) {
 }
 
 bool IsRank(const v1::GroupPeer& member, const v1::Generation& generation) {
-  return std::ranges::count(generation.peers(), member.id(),
-                            &v1::GroupPeer::id) > 0;
+  return std::ranges::contains(generation.peers(), member.id(),
+                               &v1::GroupPeer::id);
 }
 
 // Whether the request is from a spare that missed the state of the group.

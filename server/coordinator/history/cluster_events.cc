@@ -135,7 +135,7 @@ void ClusterEvents::ObserveServer(const v1::Server& server, double now) {
   const std::string name = "Server " + NumberAndName(server);
   for (const uint32_t peer : server.broken_links()) {
     if (peer < server.id() ||
-        std::ranges::count(before.broken_links(), peer) > 0) {
+        std::ranges::contains(before.broken_links(), peer)) {
       continue;
     }
     Add(Kind::kFailure,

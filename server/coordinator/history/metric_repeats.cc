@@ -28,7 +28,7 @@ uint64_t HashMetric(const v1::RunMetric& metric) {
 
 bool MetricRepeats::Admit(const v1::RunMetric& metric, const v1::Run& run) {
   const uint64_t hash = HashMetric(metric);
-  if (std::ranges::count(recent_, hash) > 0) return false;
+  if (std::ranges::contains(recent_, hash)) return false;
   for (const v1::RunMetric& known : run.metrics()) {
     if (known.name() == metric.name() && known.step() == metric.step() &&
         HashMetric(known) == hash) {

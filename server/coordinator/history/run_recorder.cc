@@ -94,7 +94,7 @@ bool RunRecorder::IsFedBy(const v1::JobReport& job) const {
   // 0.10.0, the workers have trained on through its upgrade.
   if (!source.workers().empty()) return true;
   return std::ranges::any_of(job.workers(), [&](const auto& worker) {
-    return std::ranges::count(source.join_ids(), worker.join_id()) > 0;
+    return std::ranges::contains(source.join_ids(), worker.join_id());
   });
 }
 

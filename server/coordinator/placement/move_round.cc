@@ -211,7 +211,7 @@ void MoveRound::FollowPlan() {
     }
   }
   const bool lacks_room =
-      std::ranges::count(stages_, MoveStage::kAwaitingRoom) > 0;
+      std::ranges::contains(stages_, MoveStage::kAwaitingRoom);
   for (const auto& [shard, id] : wanted) {
     if (!idle_.contains(shard)) continue;
     stages_[shard] = MoveStage::kQueued;

@@ -62,7 +62,7 @@ std::map<uint32_t, uint32_t> Planner::TakeReassigned() {
 }
 
 bool Planner::IsPlanned(ShardId shard, uint32_t server) const {
-  return std::ranges::find(plan_[shard], server) != plan_[shard].end();
+  return std::ranges::contains(plan_[shard], server);
 }
 
 bool Planner::IsInCopysetOf(ShardId shard, uint32_t server) const {

@@ -178,7 +178,7 @@ void Rebalancer::Replan(const ClusterFacts& facts) {
     const ReplicaSet& set = facts.sets[shard];
     ShardServers& servers = current[shard] = facts.UsefulServers(shard, set);
     for (const uint32_t id : graces_.ListAwaited(shard)) {
-      if (std::ranges::count(servers, id) == 0) servers.push_back(id);
+      if (!std::ranges::contains(servers, id)) servers.push_back(id);
     }
     if (servers.size() > facts.replicas) std::erase(servers, set.leaving);
     // A balanced cluster that returns to its last plan needs no copy.

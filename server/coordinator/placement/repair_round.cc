@@ -138,7 +138,7 @@ size_t RepairRound::CountAwaited(ShardId shard) const {
   const std::vector<uint32_t> present = cluster_.UsefulServers(shard, set);
   const size_t awaited =
       std::ranges::count_if(facts_.graces.ListAwaited(shard), [&](uint32_t id) {
-        return std::ranges::count(present, id) == 0 &&
+        return !std::ranges::contains(present, id) &&
                !(cluster_.Of(id).IsFull() && ledger_.NeedsRelief(id));
       });
   return std::min(awaited, may_lack);
@@ -290,7 +290,7 @@ bool RepairRound::TryCancelMove(ShardId shard) {
       continue;
     }
     const ReplicaAction cancel = {Action::kCancelCopy, moving, set.learners[0]};
-    if (std::ranges::count(candidates, cancel.replica.server) == 0) continue;
+    if (!std::ranges::contains(candidates, cancel.replica.server)) continue;
     const bool makes_room = ledger_.ApplyIf(
         cancel, [&] { return Admit(shard, cancel.replica.server).fits; });
     if (makes_room) return true;

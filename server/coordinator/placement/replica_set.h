@@ -42,11 +42,11 @@ struct ReplicaSet {
 
 inline bool Names(const std::vector<ServerLife>& lives,
                   const ServerLife& life) {
-  return std::ranges::find(lives, life) != lives.end();
+  return std::ranges::contains(lives, life);
 }
 
 inline bool NamesServer(const std::vector<ServerLife>& lives, uint32_t server) {
-  return std::ranges::find(lives, server, &ServerLife::server) != lives.end();
+  return std::ranges::contains(lives, server, &ServerLife::server);
 }
 
 // The life of `server` that is in sync.

@@ -110,7 +110,7 @@ absl::Status CheckErasure(const v1::RecordErasureRequest& request,
 std::vector<ShardLoss> ListShardsOfMissing(const v1::ClusterState& state,
                                            absl::Span<const uint32_t> missing) {
   const auto is_missing = [&](const v1::Replica& replica) {
-    return std::ranges::count(missing, replica.server()) > 0;
+    return std::ranges::contains(missing, replica.server());
   };
   std::vector<ShardLoss> losses;
   for (const v1::Shard& shard : state.shards()) {
@@ -214,7 +214,7 @@ std::vector<uint32_t> RecoveryRecords::UndoErasures(const ShardLoss& loss) {
 
 void RecoveryRecords::Acknowledge(absl::Span<const uint64_t> ids) {
   RemoveEntries(*cluster_.mutable_losses(), [&](const v1::DataLoss& loss) {
-    return std::ranges::count(ids, loss.id()) > 0;
+    return std::ranges::contains(ids, loss.id());
   });
 }
 

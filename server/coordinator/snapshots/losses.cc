@@ -97,7 +97,7 @@ Losses FindLosses(const v1::Manifest& manifest, const TablesAroundCut& tables) {
 }
 
 bool HasWhole(const v1::Manifest& manifest, const std::string& name) {
-  return !absl::c_linear_search(manifest.missing(), name) &&
+  return !std::ranges::contains(manifest.missing(), name) &&
          absl::c_any_of(manifest.tables(), [&](const auto& table) {
            return table.spec().name() == name;
          });

@@ -143,7 +143,7 @@ void NoteLeftOut(const std::vector<std::string>& tables, const char* event,
                  v1::Manifest& manifest) {
   if (tables.empty()) return;
   for (const std::string& name : tables) {
-    if (absl::c_linear_search(manifest.left_out_tables(), name)) continue;
+    if (std::ranges::contains(manifest.left_out_tables(), name)) continue;
     manifest.add_left_out_tables(name);
   }
   manifest.add_warnings(absl::StrCat("left out ", NameTables(tables), ", ",

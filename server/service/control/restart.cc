@@ -138,7 +138,7 @@ absl::Status CheckCaughtUp(const v1::ClusterState& state,
     if (shard.epoch() == 0) {
       return absl::UnavailableError("waiting for the cluster's other servers");
     }
-    if (std::ranges::count(shard.conflicting(), self.server) > 0) continue;
+    if (std::ranges::contains(shard.conflicting(), self.server)) continue;
     const size_t live = CountAmong(shard.in_sync(), up);
     const bool lacking = live + reserved[shard.id()] < state.replicas() ||
                          CountAmong(shard.learners(), {self}) > 0;

@@ -39,7 +39,7 @@ void CopyMeter::Configure(const v1::ClusterState& state, uint32_t self) {
   replicas_ = 0;
   for (const v1::Shard& shard : state.shards()) {
     const auto& members = shard.in_sync();
-    if (std::ranges::count(members, self, &v1::Replica::server) == 0) continue;
+    if (!std::ranges::contains(members, self, &v1::Replica::server)) continue;
     ++replicas_;
     if (std::ranges::count_if(members, stays) < state.replicas()) {
       lacking_.insert(shard.id());

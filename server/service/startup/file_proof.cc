@@ -15,7 +15,7 @@ namespace {
 constexpr char kUnprovenKey[] = "unproven";
 
 bool HasRun(const v1::ClusterState& state, uint64_t run) {
-  return std::ranges::count(state.runs(), run, &v1::CoordinatorRun::id) > 0;
+  return std::ranges::contains(state.runs(), run, &v1::CoordinatorRun::id);
 }
 
 }  // namespace

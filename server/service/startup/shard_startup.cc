@@ -19,8 +19,8 @@ namespace {
 
 bool IsTakenOver(const ShardConfig& config, const ReplicaId& self) {
   return !config.in_sync.empty() &&
-         std::ranges::count(config.in_sync, self.server, &ReplicaId::server) ==
-             0;
+         !std::ranges::contains(config.in_sync, self.server,
+                                &ReplicaId::server);
 }
 
 }  // namespace
@@ -78,7 +78,7 @@ void ShardStartup::StopReplay() {
 
 bool ShardStartup::SettleLost(ShardId shard, const ShardConfig& config,
                               const ReplicaId& self) {
-  if (std::ranges::count(config.in_sync, self) > 0) {
+  if (std::ranges::contains(config.in_sync, self)) {
     lost_.erase(shard);  // an operator has restarted it here
   }
   return IsTakenOver(config, self) && lost_.erase(shard) > 0;

@@ -46,8 +46,8 @@ bool NamesEarlierIncarnation(const ClusterView& view, ShardId shard,
                              const ReplicaId& self) {
   if (shard >= view.shards.size()) return false;
   const std::vector<ReplicaId>& in_sync = view.shards[shard].config.in_sync;
-  return std::ranges::count(in_sync, self) == 0 &&
-         std::ranges::count(in_sync, self.server, &ReplicaId::server) > 0;
+  return !std::ranges::contains(in_sync, self) &&
+         std::ranges::contains(in_sync, self.server, &ReplicaId::server);
 }
 
 }  // namespace

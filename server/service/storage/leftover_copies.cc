@@ -30,7 +30,7 @@ bool HoldsSafely(const v1::Server& holder, uint64_t incarnation,
   return IsUpAndReachable(holder) && holder.incarnation() == incarnation &&
          !holder.stopping() &&
          (holder.sickness() == v1::SICKNESS_NONE || is_only_full) &&
-         std::ranges::count(holder.damaged_shards(), shard) == 0;
+         !std::ranges::contains(holder.damaged_shards(), shard);
 }
 
 absl::Duration TimeToKeep(const v1::ClusterState& state, uint32_t server) {
@@ -54,11 +54,10 @@ bool IsCopyUnneeded(const v1::ClusterState& state, ShardId shard,
   };
   const v1::Server& self = ServerOrDefault(state, server);
   const bool is_discarded =
-      std::ranges::count(self.room().discarded_shards(), shard) > 0;
+      std::ranges::contains(self.room().discarded_shards(), shard);
   const uint32_t needed = is_discarded ? set.min_insync() : state.replicas();
   return !set.fencing() && needed > 0 && !self.drained() &&
-         std::ranges::count(set.learners(), server, &v1::Replica::server) ==
-             0 &&
+         !std::ranges::contains(set.learners(), server, &v1::Replica::server) &&
          std::cmp_greater_equal(set.in_sync_size(), needed) &&
          std::ranges::all_of(set.in_sync(), is_healthy_elsewhere);
 }

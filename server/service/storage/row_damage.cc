@@ -111,14 +111,14 @@ Damage RowDamage::Poll() {
 bool RowDamage::IsNamed(ShardId shard) const {
   if (view_ == nullptr || shard >= view_->shards.size()) return false;
   const ShardConfig& config = view_->shards[shard].config;
-  return std::ranges::count(config.in_sync, self_) > 0 ||
-         std::ranges::count(config.learners, self_) > 0;
+  return std::ranges::contains(config.in_sync, self_) ||
+         std::ranges::contains(config.learners, self_);
 }
 
 bool RowDamage::IsReported(uint32_t server, ShardId shard) const {
   const v1::Server* entry = FindServer(*view_, server);
   return entry != nullptr &&
-         std::ranges::count(entry->damaged_shards(), shard) > 0;
+         std::ranges::contains(entry->damaged_shards(), shard);
 }
 
 bool RowDamage::HasIntactPeer(ShardId shard, bool running) const {

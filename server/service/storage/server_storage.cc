@@ -51,7 +51,7 @@ bool AreConfirmed(ShardHost& host, const ClusterView& view,
     const std::vector<ReplicaId>& in_sync =
         view.shards[shard->id()].config.in_sync;
     bool is_confirmed = true;
-    if (std::ranges::count(in_sync, self.server, &ReplicaId::server) > 0) {
+    if (std::ranges::contains(in_sync, self.server, &ReplicaId::server)) {
       RunOn(*shard, [&] { is_confirmed = !shard->replica().is_unconfirmed(); });
     }
     return is_confirmed;

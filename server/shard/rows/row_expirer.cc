@@ -5,7 +5,6 @@
 #include <cstring>
 #include <utility>
 
-#include "absl/algorithm/container.h"
 #include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -88,7 +87,7 @@ void RowExpirer::FindDueTables(const ShardTables& tables, uint32_t now) {
         std::max(table->config().expire_after_seconds / 16, 1U);
     if (is_due(std::min(period, kResidentPeriodSecondsMax))) due_.push_back(id);
     if (is_due(period) && table->has_cold() && table->store() != nullptr &&
-        !absl::c_linear_search(cold_due_, id)) {
+        !std::ranges::contains(cold_due_, id)) {
       cold_due_.push_back(id);
     }
   }

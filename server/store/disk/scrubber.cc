@@ -133,8 +133,8 @@ void RowScrubber::CheckEntries() {
     if (file.id != 0) continue;
     const absl::Status checked = SstCheck(file.path).CheckAll();
     if (checked.ok() ||
-        std::ranges::count(store_.pages().ListFiles(), file.path,
-                           &PageStore::FileInfo::path) == 0) {
+        !std::ranges::contains(store_.pages().ListFiles(), file.path,
+                               &PageStore::FileInfo::path)) {
       continue;
     }
     options_.on_store_damaged(absl::DataLossError(absl::StrCat(

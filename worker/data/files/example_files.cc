@@ -146,7 +146,7 @@ absl::StatusOr<std::vector<std::string>> ReadHeader(const DataFile& file,
   format.weight = format.id = format.group = "";
   std::vector<std::string> folders;
   AddFolderColumns(file.path, folders);
-  if (std::ranges::count(folders, format.label) > 0) format.needs_label = false;
+  if (std::ranges::contains(folders, format.label)) format.needs_label = false;
   // Without a label to look for, any delimiter fits; the right one splits most.
   std::vector<std::string> names;
   const std::string delimiters = format.delimiters;
@@ -254,7 +254,7 @@ void WarnOfAbsentColumns(const std::string& pattern, ExampleFormat format) {
   for (const std::string& name : ListAbsentColumns(*columns, format)) {
     const bool hashed = format.needs_label &&
                         format.split == SplitRule::kValues &&
-                        std::ranges::count(format.added_columns, name) == 0;
+                        !std::ranges::contains(format.added_columns, name);
     LogWarning("%s: no file has the column %s, so all its values are missing%s",
                Readable(pattern, 100), Quoted(name),
                hashed

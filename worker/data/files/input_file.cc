@@ -99,7 +99,7 @@ absl::Status InputFile::ReadStart() {
   PARAMO_RETURN_IF_ERROR(ReadStored());
   for (size_t got = unread_.size(); got > 0 &&
                                     unread_.size() < kMagicBytesMax &&
-                                    std::ranges::count(unread_, '\n') == 0;) {
+                                    !std::ranges::contains(unread_, '\n');) {
     const auto room = absl::MakeSpan(stored_).subspan(unread_.size());
     PARAMO_ASSIGN_OR_RETURN(got, source_->Read(unread_.size(), room));
     unread_ = {stored_.data(), unread_.size() + got};

@@ -51,8 +51,8 @@ LabelCheck::LabelCheck(const ExampleFormat& format)
 
 bool LabelCheck::IsValid(absl::string_view text) const {
   if (is_numeric_) return ParseTarget(text, format_).has_value();
-  return std::ranges::find(classes_, text) != classes_.end() ||
-         std::ranges::find(values_, ParseLabel(text)) != values_.end();
+  return std::ranges::contains(classes_, text) ||
+         std::ranges::contains(values_, ParseLabel(text));
 }
 
 std::string LabelCheck::Explain(absl::string_view text) const {

@@ -67,7 +67,7 @@ RowHasher::RowHasher(const ExampleFormat& format) {
   for (const auto* names :
        {&format.numeric, &format.categorical, &format.multi_valued}) {
     for (const std::string& name : *names) {
-      hashed_.push_back(std::ranges::count(format.added_columns, name) == 0);
+      hashed_.push_back(!std::ranges::contains(format.added_columns, name));
     }
   }
   hashed_.resize(format.fields(), 1);  // LIBSVM has no names

@@ -90,7 +90,7 @@ bool RowSplit::HasTrainingRows() const {
 }
 
 void RowSplit::LogWarnings(const ExampleFormat& format) const {
-  const bool repeats = std::ranges::count(files_.repeated, true) > 0;
+  const bool repeats = std::ranges::contains(files_.repeated, true);
   if (files_.mode == RunFiles::Mode::kRepeat) {
     LogWarning(
         "earlier runs trained on all of these files, and with model.l2 a file "

@@ -30,7 +30,7 @@ absl::Status CheckExtends(const ModelSchema& trained, ModelSchema job) {
   for (auto* names :
        {&format.numeric, &format.categorical, &format.multi_valued}) {
     std::erase_if(*names, [&](const std::string& name) {
-      return std::ranges::count(known, name) == 0;
+      return !std::ranges::contains(known, name);
     });
   }
   absl::Status rest = CheckSameModel(trained, job);
@@ -55,7 +55,7 @@ absl::Status AdoptSchema(const ModelSchema& schema, JobFile& job) {
   PARAMO_RETURN_IF_ERROR(CheckExtends(schema, SchemaOf(job)));
   format.added_columns = stored.added_columns;
   for (const std::string& name : FieldNames(format)) {
-    if (std::ranges::count(known, name) > 0) continue;
+    if (std::ranges::contains(known, name)) continue;
     LogInfo("the model gains the column %s", Quoted(name));
     format.added_columns.push_back(name);
   }

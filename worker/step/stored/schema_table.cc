@@ -85,7 +85,7 @@ absl::StatusOr<std::optional<ModelSchema>> FindSchema(
 bool ManifestListsSchema(Cluster& cluster, const std::string& prefix) {
   const auto manifest = FetchWorkerManifest(cluster, prefix);
   return manifest.has_value() &&
-         std::ranges::count(manifest->entries, "schema", &ModelEntry::name) > 0;
+         std::ranges::contains(manifest->entries, "schema", &ModelEntry::name);
 }
 
 }  // namespace

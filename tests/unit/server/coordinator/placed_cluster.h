@@ -102,7 +102,7 @@ class PlacedCluster {
       for (size_t next = shard + shard / ids.size();
            set.in_sync.size() < options_.replicas; ++next) {
         const ServerLife backup = Life(ids[next % ids.size()]);
-        if (std::ranges::count(set.in_sync, backup) > 0) continue;
+        if (std::ranges::contains(set.in_sync, backup)) continue;
         set.in_sync.push_back(backup);
         if (CountZones(set) <
             std::min(set.in_sync.size(), CountUsableZones())) {
@@ -251,7 +251,7 @@ class PlacedCluster {
     work_.transfers += before.primary != 0 && set.primary != 0 &&
                        set.primary != before.primary;
     for (const ServerLife& learner : set.learners) {
-      work_.copies += std::ranges::count(before.learners, learner) == 0;
+      work_.copies += !std::ranges::contains(before.learners, learner);
     }
     if (has_failure_) return;
     EXPECT_GE(set.in_sync.size(), options_.replicas);

@@ -302,7 +302,7 @@ TEST_F(SickServersTest, ClientsMovePrimariesButRemoveNoReplica) {
   Pass(120);
   EXPECT_EQ(Led(1), 0);
   const auto shard = std::ranges::find_if(sets_->sets(), [](const auto& set) {
-    return std::ranges::count(set.in_sync, Life(1)) > 0;
+    return std::ranges::contains(set.in_sync, Life(1));
   });
   EXPECT_TRUE(absl::IsFailedPrecondition(
       sets_->Transfer(static_cast<ShardId>(shard - sets_->sets().begin()), 1)));
