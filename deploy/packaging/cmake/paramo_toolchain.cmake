@@ -25,6 +25,8 @@ endif()
 # -pthread for every file: protobuf's target adds it, and a precompiled header
 # made without it would not be used.
 add_compile_options(-Wall -Wextra -fno-omit-frame-pointer -pthread)
+# Debian's Abseil includes <ciso646>, which has a #warning.
+add_compile_options(-Wno-cpp)
 # Everything is position-independent, for the Python module. Without this GCC
 # inlines no function that another library might replace, not even within its file.
 add_compile_options(-fno-semantic-interposition)
