@@ -118,7 +118,7 @@ absl::StatusOr<PageStore*> LayerCache::OpenScratch() {
 absl::StatusOr<std::unique_ptr<Layer>> LayerCache::Build(
     const LayerSource& source, bool fits, const Continue& proceed, Fill fill) {
   if (const auto builder = fits ? TryBuildInMemory(source.size) : nullptr) {
-    const absl::Status filled = fill(*builder);
+    absl::Status filled = fill(*builder);
     if (filled.ok()) return builder->Finish();
     // The size of a shard is an estimate, which does not bind a disk layer.
     if (!absl::IsOutOfRange(filled)) return filled;

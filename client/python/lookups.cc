@@ -47,6 +47,7 @@ void Announce(ClusterHandle& cluster, const py::list& tables,
   const auto use = cluster.Open();
   Borrowed memory;
   std::vector<AnnouncedKeys> parts;
+  parts.reserve(tables.size());
   for (size_t i = 0; i < tables.size(); ++i) {
     parts.push_back({tables[i].cast<const Table&>(), memory.Keys(keys[i])});
   }
@@ -88,6 +89,7 @@ struct Lookups::State {
 
   void Announce(Cluster& cluster, uint32_t keep) const {
     std::vector<AnnouncedKeys> parts;
+    parts.reserve(plans.size());
     for (size_t i = 0; i < plans.size(); ++i) {
       parts.push_back({tables[i], plans[i].keys()});
     }

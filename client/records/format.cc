@@ -25,7 +25,7 @@ void Append(const T& value, std::string& out) {
 template <typename T>
 bool Take(std::string_view& in, T& value) {
   if (in.size() < sizeof(T)) return false;
-  std::memcpy(&value, in.data(), sizeof(T));
+  in.copy(reinterpret_cast<char*>(&value), sizeof(T));
   in.remove_prefix(sizeof(T));
   return true;
 }

@@ -64,7 +64,7 @@ class Staging {
       if (step.action == "remove") request_.add_remove_jobs(step.name);
     }
     if (!plan.refusal.ok()) return plan;
-    const absl::Status accepted = AskCoordinator();
+    absl::Status accepted = AskCoordinator();
     if (absl::IsUnavailable(accepted) || absl::IsDeadlineExceeded(accepted)) {
       return accepted;
     }

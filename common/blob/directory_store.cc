@@ -52,8 +52,7 @@ absl::StatusOr<std::vector<std::string>> Entries(const Descriptor& folder,
   for (errno = 0; const dirent* entry = ::readdir(directory); errno = 0) {
     names.emplace_back(entry->d_name);
   }
-  const absl::Status status =
-      errno == 0 ? absl::OkStatus() : Failure("list", path);
+  absl::Status status = errno == 0 ? absl::OkStatus() : Failure("list", path);
   ::closedir(directory);
   if (!status.ok()) return status;
   return names;
@@ -169,7 +168,7 @@ class DirectoryStore final : public BlobStore {
     for (std::vector<std::string> folders = {folder}; !folders.empty();) {
       const std::string next = std::move(folders.back());
       folders.pop_back();
-      const absl::Status status = ListFolder(next, blobs, folders);
+      absl::Status status = ListFolder(next, blobs, folders);
       if (!status.ok() && !absl::IsNotFound(status)) return status;
     }
     std::sort(blobs.begin(), blobs.end());

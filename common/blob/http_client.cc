@@ -174,7 +174,7 @@ absl::StatusOr<HttpReply> HttpClient::Perform(const HttpCall& call) {
     MutexLock lock(mu_);
     idle_.push_back(std::move(handle));
   }
-  const absl::Status status = TransferStatus(result, transfer);
+  absl::Status status = TransferStatus(result, transfer);
   if (!status.ok()) return status;
   return std::move(transfer.reply);
 }

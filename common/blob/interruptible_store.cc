@@ -111,6 +111,7 @@ class InterruptibleWriter final : public BlobWriter {
       : runner_(runner), blob_(std::move(blob)) {}
 
   // Discarding an uncommitted blob accesses the store too.
+  // NOLINTNEXTLINE(bugprone-exception-escape): the runner is shared
   ~InterruptibleWriter() override {
     runner_.Await([blob = std::move(blob_)] {});
   }

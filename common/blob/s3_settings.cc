@@ -184,9 +184,9 @@ absl::StatusOr<AwsCredentialSource> ChooseCredentials(
     return FirstSet({in_variables ? variable(key)
                                   : profile.keys[absl::AsciiStrToLower(key)]});
   };
-  const AwsCredentials keys = {part("AWS_ACCESS_KEY_ID"),
-                               part("AWS_SECRET_ACCESS_KEY"),
-                               part("AWS_SESSION_TOKEN")};
+  AwsCredentials keys = {part("AWS_ACCESS_KEY_ID"),
+                         part("AWS_SECRET_ACCESS_KEY"),
+                         part("AWS_SESSION_TOKEN")};
   if (!keys.access_key.empty()) {
     if (keys.secret_key.empty()) return NoCredentials(profile);
     if (CheckText(keys.access_key + keys.session_token).ok()) return keys;

@@ -244,7 +244,7 @@ absl::StatusOr<std::optional<v1::Manifest>> SnapshotRepository::Begin(
   // The directory of a new store does not exist yet.
   if (auto pending = LoadPending(store_); !absl::IsNotFound(pending.status())) {
     PARAMO_RETURN_IF_ERROR(pending.status());
-    const absl::Status taken = store_.Size(ManifestKey(options.name)).status();
+    absl::Status taken = store_.Size(ManifestKey(options.name)).status();
     if (taken.ok()) return NameTaken(store_, options.name);
     if (!absl::IsNotFound(taken)) return taken;
     PARAMO_RETURN_IF_ERROR(

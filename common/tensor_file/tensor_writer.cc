@@ -123,6 +123,7 @@ absl::Status WriteTensorFile(const std::string& path,
                              const TensorLayout& layout, Producer produce) {
   PARAMO_RETURN_IF_ERROR(CheckTensorFileName(path));
   std::vector<OutputArray> arrays;
+  arrays.reserve(layout.key_arrays.size() + 1);
   for (const auto& [name, keys] : layout.key_arrays) {
     arrays.push_back(OutputArray::Of(name, "U64", {keys.size()}, keys));
   }

@@ -113,7 +113,7 @@ Outcome Runner::Attempt(PendingCall& call) {
     PARAMO_RETURN_IF_ERROR(CheckHasTable(host_, name_));
   }
   // Loading also copies the spent budget to the record, which outlives Delete.
-  const absl::Status loaded = Load();
+  absl::Status loaded = Load();
   if (call.kind == PendingCall::Kind::kDelete && !absl::IsUnavailable(loaded)) {
     aggregator_ = nullptr;
     return Aggregator::Delete(host_, name_);

@@ -62,8 +62,7 @@ absl::StatusOr<std::vector<v1::RetrieveReply>> ForwardRetrieval(
   }
   CallPolicy policy = scope.forwarding;
   policy.cancelled = [&] { return failed || scope.forwarding.cancelled(); };
-  const absl::Status status =
-      CallReplicas("Retrieve", absl::MakeSpan(calls), policy);
+  absl::Status status = CallReplicas("Retrieve", absl::MakeSpan(calls), policy);
   if (status.ok()) return replies;
   failed = true;
   return status;

@@ -17,7 +17,7 @@ namespace paramo::chaos {
 
 absl::StatusOr<std::string> FindDiskLibrary() {
   std::error_code error;
-  const std::string path =
+  std::string path =
       std::filesystem::read_symlink("/proc/self/exe", error).parent_path() /
       "../tests/libslow_disk.so";
   if (std::filesystem::exists(path, error)) return path;

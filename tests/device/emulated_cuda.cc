@@ -7,6 +7,7 @@
 #include <fstream>
 #include <list>
 #include <map>
+#include <string>
 #include <utility>
 #include <vector>
 
@@ -59,7 +60,7 @@ size_t total_allocations = 0;
 std::list<CUstream_st> streams;
 int calls_to_failure = [] {
   const char* call = std::getenv("EMULATOR_FAIL_CALL");
-  return call == nullptr ? 0 : std::atoi(call);
+  return call == nullptr ? 0 : std::stoi(call);
 }();
 
 [[gnu::destructor]] void WriteCounts() {

@@ -54,6 +54,7 @@ class Buffers {
   // Moves the rows and the gradients to pinned memory, as a worker has them.
   void Pin(DeviceGroup* devices) {
     std::vector<size_t> sizes;
+    sizes.reserve(rows.size());
     for (const auto table : rows) sizes.push_back(table.size());
     pinned_.assign(2, TensorBuffer(devices));
     for (TensorBuffer& buffer : pinned_) buffer.Resize(sizes);

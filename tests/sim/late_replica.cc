@@ -21,6 +21,7 @@ void LateReplica::Run() {
   Pass(loop.Between(1000, 1500) * kMilli);
   world_.coordinator().Kill();  // so it never learns of the next commits
   std::vector<Disk> copies;
+  copies.reserve(others_.size());
   for (Server* server : others_) copies.push_back(server->disk());
   Pass(loop.Between(1, 100) * kMilli);
   if (world_.options().seed % 2 == 1) GoBack(copies);

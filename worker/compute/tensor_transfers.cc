@@ -54,6 +54,7 @@ std::vector<DeviceFloats> TensorTransfers::Upload(Device& device,
   }
   const DeviceFloats packed = device.UploadPinned(pinned, offsets.back());
   std::vector<DeviceFloats> uploaded;
+  uploaded.reserve(tensors.size());
   for (size_t t = 0; t < tensors.size(); ++t) {
     uploaded.push_back(packed + offsets[t]);
   }

@@ -42,7 +42,7 @@ absl::StatusOr<std::unique_ptr<DayLock>> DayLock::Take(
     if (member.ok()) {
       return std::unique_ptr<DayLock>(new DayLock(cluster, *std::move(member)));
     }
-    const absl::Status refusal = FromClient(member.status());
+    absl::Status refusal = FromClient(member.status());
     // A join also fails while a server is away.
     if (!IsLockContended(refusal) && !absl::IsUnavailable(refusal)) {
       return refusal;

@@ -79,6 +79,7 @@ void StepRows::CompletePush(const StepInput& input) {
 std::vector<absl::Span<float>> StepRows::Fit(const StepInput& input,
                                              Buffers& buffers) const {
   std::vector<size_t> sizes;
+  sizes.reserve(tables_.size());
   for (size_t t = 0; t < tables_.size(); ++t) {
     sizes.push_back(input.keys.parts[t].keys.size() * tables_[t].dim);
   }

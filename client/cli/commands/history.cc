@@ -151,7 +151,7 @@ absl::StatusOr<Runs> FetchRuns(const ClusterFlags& flags,
   request.set_name(name);
   const auto reply = ClusterControl(flags).ListRuns(request, flags.timeout);
   if (!reply.ok()) return reply.status();
-  const Runs runs((*reply)->runs().begin(), (*reply)->runs().end());
+  Runs runs((*reply)->runs().begin(), (*reply)->runs().end());
   if (runs.empty()) {
     return absl::NotFoundError(absl::StrCat(
         "no run of a model or job named ", name,

@@ -143,7 +143,7 @@ absl::StatusOr<std::vector<uint64_t>> ReadDeleted(const TensorFile& file,
   if (source.origin && source.origin->since_id != 0) {
     return ReadKeys(file, *array);
   }
-  const absl::Status refusal = absl::InvalidArgumentError(absl::StrCat(
+  absl::Status refusal = absl::InvalidArgumentError(absl::StrCat(
       array->ToString(),
       " is not clearly a list of keys to delete. If it flags rows, save the "
       "file without it and without those rows; for a delta, save only "

@@ -54,6 +54,7 @@ absl::StatusOr<std::vector<Reply>> Agents::CallAll(Method method,
   std::vector<Reply> replies(agents_.size());
   size_t open = 0;
   for (const auto& [id, agent] : agents_) {
+    // NOLINTNEXTLINE(performance-unnecessary-copy-initialization)
     Request own = request;
     if constexpr (!std::is_same_v<Request, v1::AttemptId>) {
       Restrict(*own.mutable_plan(), agent);

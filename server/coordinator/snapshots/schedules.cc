@@ -92,6 +92,7 @@ void UpdateInterval(v1::ScheduleStatus& status, absl::Time now) {
 void UpdateWarnings(v1::ScheduleStatus& status, const Schedules::Run& run,
                     absl::Time now) {
   std::vector<std::string> warnings;
+  warnings.reserve(run.warnings.size());
   for (const std::string& warning : run.warnings) {
     warnings.push_back(Printable(warning, kErrorBytesMax));
   }

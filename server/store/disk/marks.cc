@@ -17,7 +17,7 @@ std::string MarkPath(const std::string& data_dir, absl::string_view part) {
 absl::StatusOr<std::string> PrepareMark(const std::string& data_dir,
                                         absl::string_view part) {
   namespace fs = std::filesystem;
-  const std::string path = MarkPath(data_dir, part);
+  std::string path = MarkPath(data_dir, part);
   const std::string former = absl::StrCat(data_dir, "/", part, ".mark");
   std::error_code error;
   CreatePrivateDirectories(data_dir + "/marks", error);

@@ -184,6 +184,7 @@ std::vector<MergePolicy::Merge> MergePolicy::Choose(uint64_t bytes_max,
 // becomes obsolete at once, because their turns are adjacent.
 void MergePolicy::SelectDue(Selection& selection) const {
   std::vector<std::pair<size_t, TableShardId>> urgent;
+  urgent.reserve(due_.size());
   for (const auto& [id, range] : due_) {
     urgent.emplace_back(std::max(runs_.at(id).bytes.size(), kRunsMany), id);
   }

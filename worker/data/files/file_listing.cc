@@ -325,7 +325,7 @@ class Listing {
       return object.ok() ? object : locate(object.status(), index);
     };
     const auto accept = [&](size_t index, Object object) {
-      return locate(object.has_value() ? AddFile(*std::move(object))
+      return locate(object.has_value() ? AddFile(std::move(*object))
                                        : AddPattern(lines[index].pattern),
                     index);
     };

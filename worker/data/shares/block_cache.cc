@@ -25,7 +25,7 @@ BlockCache::BlockCache(const ShareLayout& layout, const ExampleFormat& format,
 absl::StatusOr<const BlockCache::Loaded*> BlockCache::Load(size_t block,
                                                            BadRowGuard* guard) {
   const std::optional<Loaded>& loaded = loaded_[block];
-  const absl::Status status = loaded ? absl::OkStatus() : Parse(block, guard);
+  absl::Status status = loaded ? absl::OkStatus() : Parse(block, guard);
   const bool surveyed = !expected_.empty();
   if (loaded && (!surveyed || loaded->counts == expected_[block])) {
     return &*loaded;

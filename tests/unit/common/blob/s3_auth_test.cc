@@ -198,7 +198,7 @@ class CredentialCacheTest : public ::testing::Test {
   std::function<absl::Status()> before_fetch_ = absl::OkStatus;
   CredentialCache cache_{[this]() -> absl::StatusOr<AwsCredentials> {
     const std::string key = std::to_string(++fetches_);
-    if (const absl::Status status = before_fetch_(); !status.ok()) {
+    if (absl::Status status = before_fetch_(); !status.ok()) {
       return status;
     }
     return AwsCredentials{key, "secret", "", now_ + absl::Hours(1)};

@@ -179,7 +179,7 @@ TEST_F(PushPacerTest, DelayedRequestsRunWhenThePressureEndsOrAtAStop) {
   relieved.wait();
   pacer_.SetPressure(1);
   pacer_.TryAdmit(kGiB);
-  std::future<void> stopped = Delay(1);
+  [[maybe_unused]] const std::future<void> stopped = Delay(1);
   pacer_.Stop();
   EXPECT_EQ(ran_at_.size(), 2);
   EXPECT_TRUE(pacer_.TryAdmit(kGiB));

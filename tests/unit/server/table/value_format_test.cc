@@ -65,6 +65,7 @@ TEST_P(RoundingTest, GivesOneOfTheTwoNeighbours) {
   for (const float sign : {1.0F, -1.0F}) {
     for (const double part : {1e-3, 0.3, 0.999}) {
       std::vector<float> values;
+      values.reserve(LargestBits());
       for (uint32_t bits = 0; bits < LargestBits(); ++bits) {
         values.push_back(sign * Between(bits, part));
       }
