@@ -7,8 +7,7 @@ set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS common/base/build
 project(paramo VERSION ${version} LANGUAGES NONE)
 
 list(APPEND CMAKE_MODULE_PATH ${PROJECT_SOURCE_DIR}/deploy/packaging/cmake)
-include(paramo_preflight)     # under pip, lists the missing packages
-enable_language(CXX)
+include(paramo_preflight)     # checks the compiler; under pip, lists the missing packages
 include(paramo_toolchain)     # language level, warnings, bit-identity flags, ccache
 include(paramo_dependencies)  # every third-party package, found in one place
 include(paramo_targets)       # paramo_library, paramo_binary

@@ -13,6 +13,9 @@ log=$root/build/deploy.log
 # Test tools and lint results, shared by all checkouts of this user.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/paramo
 venv=$cache/venv
+# The oldest releases that build Paramo. CMake checks them again.
+gcc_version=16
+cmake_version=4.4
 step_names=()
 step_seconds=()
 
@@ -70,6 +73,23 @@ die_with_log() {
   exit 1
 }
 
+# ---- Compiler and CMake ------------------------------------------------------
+
+# is_at_least VERSION COMMAND...  compares with the first version that it prints.
+is_at_least() {
+  [[ $("${@:2}" 2>/dev/null) =~ [0-9]+(\.[0-9]+)* ]] &&
+    printf '%s\n' "$1" "${BASH_REMATCH[0]}" | sort -CV
+}
+
+check_toolchain() {
+  local compiler remedy="run deploy/toolchain, or see docs/start/install.md"
+  read -ra compiler <<<"${CXX:-c++}"
+  is_at_least "$gcc_version" "${compiler[@]}" -dumpversion ||
+    die "${compiler[*]} must be GCC $gcc_version or later; $remedy"
+  is_at_least "$cmake_version" cmake --version ||
+    die "cmake must be CMake $cmake_version or later; $remedy"
+}
+
 # ---- Packages ----------------------------------------------------------------
 
 # The last section of the list is installed only if with_checks is set.
@@ -82,10 +102,6 @@ wanted_packages() {
     grep -v '(not on Ubuntu'
   else
     cat
-  fi | if [ "$(uname -m)" = x86_64 ]; then
-    cat
-  else
-    grep -v '(only on x86-64'
   fi
 }
 
@@ -149,6 +165,7 @@ install_packages() {
 
 add_tools_to_path() {
   export PATH=$PATH:$cache/minio-server/bin:$cache/kubernetes/bin
+  PATH+=:$cache/arm-compiler/bin
 }
 
 # The environment extends the distribution's Python, which the module is built
@@ -224,6 +241,14 @@ install_wheel_nghttp2() {
   install_from_conda "$name" "$nghttp2_dir/libnghttp2.so.14" --no-deps "$pin"
 }
 
+# Debian's cross compiler is too old. GCC 15 also compiles the code, for mirrors
+# of conda-forge that have no later one for Arm.
+install_arm_compiler() {
+  [ "$(uname -m)" = x86_64 ] || return 0
+  install_from_conda arm-compiler aarch64-conda-linux-gnu-g++ \
+    'gxx_impl_linux-aarch64>=15' sysroot_linux-aarch64=2.34
+}
+
 install_test_tools() {
   mkdir -p "$cache"
   add_tools_to_path
@@ -234,6 +259,7 @@ install_test_tools() {
     install_from_conda kubernetes kube-apiserver kubernetes-server=1.34.3 \
       kubernetes-helm=4.2.0
     install_wheel_nghttp2
+    install_arm_compiler
   } 8>"$cache/install.lock"
 }
 
@@ -261,6 +287,12 @@ configure() {
     die "$build was made for another folder (was the checkout moved?);" \
       "delete it and run this again"
   fi
+  # A build keeps the compiler and the CMake with which it was first configured.
+  local previous
+  previous=$(sed -n 's/^CMAKE_COMMAND:INTERNAL=//p' "$build/CMakeCache.txt" \
+    2>/dev/null) || true
+  is_at_least "$cmake_version" "$previous" --version ||
+    rm -rf "$build"/{CMakeCache.txt,CMakeFiles,build.ninja}
   local arrow=${arrow_dir:+PARAMO_ARROW_DIR:PATH=$arrow_dir}
   if [ -f "$build/build.ninja" ] && grep -qF "$arrow" "$build/CMakeCache.txt"
   then
@@ -299,6 +331,7 @@ compile() {
 # prepare TARGET...  brings build/release up to date, and the test tools if
 # with_checks is set. One at a time: a second caller waits.
 prepare() {
+  check_toolchain
   mkdir -p "$root/build"
   local before=$SECONDS
   exec 9>"$root/build/.deploy.lock"

@@ -43,6 +43,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - run: deploy/toolchain
       - uses: actions/cache@v4
         with:
           path: ~/.cache/ccache
@@ -65,6 +66,10 @@ jobs:
       options: --init --shm-size=4g
     steps:
       - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: deploy/toolchain
       - run: >-
           . deploy/lib.sh && prepare paramo paramo-{coordinator,server,worker}
           paramo_{cuda,nccl,python} device_test

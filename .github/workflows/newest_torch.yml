@@ -21,6 +21,10 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: deploy/toolchain
       - uses: actions/cache/restore@v4
         with:
           path: ~/.cache/ccache

@@ -58,9 +58,20 @@ write_script() {
 
 # The processor is that of Graviton 2. The build of libparamo.so calls ldd.
 make_tools() {
+  local compiler libraries=$system/usr/lib/aarch64-linux-gnu
+  local search=$system/lib/aarch64-linux-gnu:$libraries
   emulate=$work/tools/emulate
   write_script "$emulate" qemu-aarch64 -cpu neoverse-n1 -L "$system"
   write_script "$work/tools/ldd" "$emulate" "$system/lib/ld-linux-aarch64.so.1" \
-    --library-path "$system/lib/aarch64-linux-gnu:$system/usr/lib/aarch64-linux-gnu" \
-    --list
+    --library-path "$search" --list
+
+  # conda-forge's compiler does not know Debian's folders, and its programs need
+  # its own C++ library.
+  compiler=$(command -v aarch64-conda-linux-gnu-g++) ||
+    die "the cross compiler needs micromamba, mamba or conda"
+  cross_compiler=$work/tools/${compiler##*/}
+  write_script "$cross_compiler" "$compiler" --sysroot="$system" -B "$libraries" \
+    -idirafter "$system/usr/include/aarch64-linux-gnu" -Wl,-rpath-link,"$search"
+  cp --remove-destination "$("$compiler" -print-file-name=libstdc++.so.6)" \
+    "$libraries"
 }

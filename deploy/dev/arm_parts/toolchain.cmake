@@ -1,7 +1,9 @@
 # Cross-compiles for 64-bit Arm. deploy/dev/arm sets ARM_WORK to its directory.
 set(CMAKE_SYSTEM_NAME Linux)
 set(CMAKE_SYSTEM_PROCESSOR aarch64)
-set(CMAKE_CXX_COMPILER aarch64-linux-gnu-g++)
+set(CMAKE_CXX_COMPILER $ENV{ARM_WORK}/tools/aarch64-conda-linux-gnu-g++)
+set(PARAMO_OLDEST_GCC 15)  # see install_arm_compiler in deploy/lib.sh
+set(CMAKE_LIBRARY_ARCHITECTURE aarch64-linux-gnu)
 set(CMAKE_SYSROOT $ENV{ARM_WORK}/system)
 set(CMAKE_CROSSCOMPILING_EMULATOR $ENV{ARM_WORK}/tools/emulate)
 set(CMAKE_FIND_ROOT_PATH_MODE_PROGRAM NEVER)

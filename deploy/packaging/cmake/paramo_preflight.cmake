@@ -1,3 +1,19 @@
+# Enables C++, and refuses an old compiler. The test is of the standard library,
+# because Clang also uses that of GCC.
+enable_language(CXX)
+if(NOT PARAMO_OLDEST_GCC)
+  set(PARAMO_OLDEST_GCC 16)
+endif()
+try_compile(is_recent SOURCE_FROM_CONTENT recent.cc
+  "#include <cstddef>\nstatic_assert(_GLIBCXX_RELEASE >= ${PARAMO_OLDEST_GCC}, \"\");\nint main() {}\n"
+  NO_CACHE)
+if(NOT is_recent)
+  # CMake does not wrap an indented line.
+  message(FATAL_ERROR " Paramo needs GCC ${PARAMO_OLDEST_GCC} or later with its libstdc++, not "
+    "${CMAKE_CXX_COMPILER} (${CMAKE_CXX_COMPILER_VERSION}). Run deploy/toolchain or set CXX, "
+    "and then delete ${PROJECT_BINARY_DIR}; see docs/start/install.md.")
+endif()
+
 # Names all missing build dependencies at once. find_package stops at the first,
 # and pip, unlike the deploy/ commands, cannot install them.
 set(PARAMO_PREFLIGHT "${SKBUILD}" CACHE BOOL "List missing packages before configuring")
@@ -20,8 +36,6 @@ function(_paramo_need_file package)
   endif()
 endfunction()
 
-separate_arguments(compiler UNIX_COMMAND "$ENV{CXX}")
-_paramo_need_program(g++ ${CMAKE_CXX_COMPILER} ${compiler} c++ g++ clang++)
 _paramo_need_program(pkg-config pkg-config pkgconf)
 _paramo_need_program(protobuf-compiler protoc)
 _paramo_need_program(protobuf-compiler-grpc grpc_cpp_plugin)

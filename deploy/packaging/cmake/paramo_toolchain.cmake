@@ -5,12 +5,6 @@ option(PARAMO_PCH "Use precompiled headers" ON)
 option(PARAMO_FUZZ "Build tests/fuzz with libFuzzer (clang only)" OFF)
 set(PARAMO_SANITIZE "" CACHE STRING "Sanitizers to build with: address,undefined or thread")
 
-if(CMAKE_CXX_COMPILER_ID STREQUAL GNU AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 16)
-  message(FATAL_ERROR "Paramo needs GCC 16 or later, but ${CMAKE_CXX_COMPILER} is "
-    "${CMAKE_CXX_COMPILER_VERSION}. Set CXX to a newer one, and delete ${PROJECT_BINARY_DIR}; "
-    "see docs/start/install.md.")
-endif()
-
 set(CMAKE_CXX_STANDARD 23)
 set(CMAKE_CXX_SCAN_FOR_MODULES OFF)  # there are none, and the scan preprocesses every file
 set(CMAKE_CXX_STANDARD_REQUIRED ON)

@@ -5,6 +5,7 @@ are the same on both architectures. deploy/dev/arm builds and runs the rest.
 """
 
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -13,7 +14,8 @@ from pathlib import Path
 import pytest
 
 SOURCE = Path(os.environ["PARAMO_SOURCE"])
-COMPILER = "aarch64-linux-gnu-g++"
+COMPILER = ("g++" if platform.machine() == "aarch64"
+            else "aarch64-conda-linux-gnu-g++")
 SPECIFIC = re.compile(
     r"__builtin_(ia32|cpu)|intrin\.h>|<arm_|\basm\b|__asm|\bhn::")
 # These define a name that another of the files also defines.
@@ -42,8 +44,8 @@ def compile_for_arm(files, *options):
     [flags] = re.findall(r"add_compile_options\((-march=arm.*)\)",
                          toolchain.read_text())
     subprocess.run(
-        [COMPILER, "-std=c++20", *flags.split(), *options, "-I.", "-S",
-         "-o", os.devnull, "-xc++", "-"],
+        [COMPILER, "-std=c++23", *flags.split(), *options, "-I.",
+         "-idirafter/usr/include", "-S", "-o", os.devnull, "-xc++", "-"],
         input="".join(f'#include "{file}"\n' for file in files),
         text=True, cwd=SOURCE, check=True)
 

@@ -2,6 +2,7 @@
 
 from support.manual_blocks import BLOCK, blocks, read
 from support.terminal import Terminal
+from support.toolchain import TOOLCHAIN
 
 
 def test_two_cpp_workers_train_under_bsp_and_async(tmp_path):
@@ -14,6 +15,7 @@ def test_two_cpp_workers_train_under_bsp_and_async(tmp_path):
     commands = commands.replace("ninja -C build/release paramo_client\n", "")
 
     with Terminal(tmp_path) as terminal:
+        terminal.env["PATH"] = ":".join([*TOOLCHAIN, terminal.env["PATH"]])
         terminal.follow(commands)
 
     cache = (tmp_path / "out/CMakeCache.txt").read_text()

@@ -13,6 +13,7 @@ from docs.one_shell import run, with_free_port
 from support.manual_blocks import SOURCE, blocks, read
 from support.processes import THRIFTY_GO, spawn
 from support.terminal import BUILD
+from support.toolchain import TOOLCHAIN
 from support.waiting import TIMEOUT
 
 
@@ -73,7 +74,7 @@ def test_the_programs_train_and_the_cpp_program_pushes(tmp_path):
     (stop,) = re.findall("`(kill .*?)`", text)
     text += f"\n```sh\nparamo job describe fashion\n{stop}\nwait\n```"
 
-    output = run(blocks(with_free_port(text, 7700, 7780)), tmp_path, path=[])
+    output = run(blocks(with_free_port(text, 7700, 7780)), tmp_path, TOOLCHAIN)
 
     (shown,) = re.findall("// (.*)", text)
     assert shown in output.splitlines()
