@@ -9,6 +9,7 @@
 """
 
 from paramo import _processor  # noqa: F401  # must precede _core
+from paramo import _cxx_library  # noqa: F401
 from paramo import _core
 from paramo.cluster import Cluster, connect
 from paramo.compression import CompressedAllReduce

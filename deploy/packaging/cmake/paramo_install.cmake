@@ -53,6 +53,7 @@ install(TARGETS ${programs} COMPONENT runtime)
 install(TARGETS paramo-bench COMPONENT bench)
 install(TARGETS ${programs} paramo-bench
   DESTINATION paramo/bin COMPONENT wheel EXCLUDE_FROM_ALL)
+include(paramo_cxx_library)
 
 set(package_dir ${CMAKE_INSTALL_LIBDIR}/cmake/paramo)
 write_basic_package_version_file(paramo-config-version.cmake COMPATIBILITY AnyNewerVersion)

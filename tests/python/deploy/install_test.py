@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from support.processes import spawn
+from support.toolchain import TOOLCHAIN
 
 import paramo
 
@@ -18,7 +19,7 @@ SOURCE = Path(os.environ["PARAMO_SOURCE"])
 BUILD = Path(os.environ["PARAMO_BIN"]).parent
 CLEAN = {name: value for name, value in os.environ.items()
          if not name.startswith(("PARAMO_", "PYTHONPATH"))}
-CLEAN["PATH"] = "/usr/sbin:/usr/bin:/sbin:/bin"
+CLEAN["PATH"] = ":".join([*TOOLCHAIN, "/usr/sbin:/usr/bin:/sbin:/bin"])
 
 # Both programs fit y = 3x - 1.
 PYTHON_TRAINER = """
@@ -91,6 +92,12 @@ def make_package(folder, *options):
     return package
 
 
+def assert_loads_without_the_toolchain(file: Path) -> None:
+    """Without its cache, the loader finds only the distribution's libraries."""
+    (loader,) = re.findall(r"\t(/\S+)", run("ldd", "/bin/sh"))
+    assert "libstdc++" in run(loader, "--inhibit-cache", "--list", file)
+
+
 def test_a_cpp_program_trains_with_the_debian_package(tmp_path):
     shlibdeps = tmp_path / "shlibdeps"
     shlibdeps.write_text(SHLIBDEPS_OF_SERVER)
@@ -99,20 +106,23 @@ def test_a_cpp_program_trains_with_the_debian_package(tmp_path):
                            "-D", "CPACK_DEBIAN_COMPRESSION_TYPE=none")
     run("dpkg-deb", "-x", package, ".")
     usr = tmp_path / "usr"
-    # A missing library would make dpkg-shlibdeps fail for the other files.
-    assert "not found" not in run(
-        "ldd", *usr.glob("bin/*"), *usr.rglob("libparamo.so"))
+    # A missing library would also make dpkg-shlibdeps fail.
+    for file in *usr.glob("bin/*"), *usr.rglob("libparamo.so"):
+        assert_loads_without_the_toolchain(file)
 
     headers = [f"paramo/{h.name}" for h in (usr / "include/paramo").iterdir()]
     Path("main.cc").write_text("".join(
         f"#include <{h}>\n" for h in [*headers, "cstdio"]) + CPP_TRAINER)
     Path("CMakeLists.txt").write_text(
-        "cmake_minimum_required(VERSION 3.22)\nproject(user CXX)\n"
+        "cmake_minimum_required(VERSION 4.4)\nproject(user CXX)\n"
         "add_executable(my_trainer main.cc)\n" + re.findall(
             "```cmake\n([^`]*)",
             (SOURCE / "docs/start/install.md").read_text())[0])
-    run("cmake", "-GNinja", "-Bbuild", f"-DCMAKE_PREFIX_PATH={usr}")
+    # docs/cpp_test.py uses the current compiler.
+    run("cmake", "-GNinja", "-Bbuild", f"-DCMAKE_PREFIX_PATH={usr}",
+        CXX="/usr/bin/g++")
     run("cmake", "--build", "build")
+    assert_loads_without_the_toolchain(Path("build/my_trainer"))
     with dev_cluster(usr / "bin/paramo") as address:
         assert run("build/my_trainer", PARAMO_ADDRESS=address) == FITTED
 

@@ -1,0 +1,49 @@
+"""An old compiler, CMake or C++ library is refused with the remedy."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+SOURCE = Path(os.environ["PARAMO_SOURCE"])
+OLD_COMPILER = "/usr/bin/g++"
+
+
+def refusal(*command: str | Path, **environment: str) -> list[str]:
+    done = subprocess.run(
+        command, env=os.environ | environment, text=True, capture_output=True
+    )
+    assert done.returncode == 1, done.stderr
+    return done.stderr.splitlines()
+
+
+def test_the_demo_refuses_an_old_compiler() -> None:
+    (line,) = refusal(SOURCE / "deploy/demo", CXX=OLD_COMPILER)
+    assert "must be GCC 16 or later; run deploy/toolchain" in line
+
+
+def test_the_demo_refuses_an_old_cmake(tmp_path: Path) -> None:
+    (tmp_path / "cmake").write_text("#!/bin/sh\necho cmake version 4.3.12\n")
+    (tmp_path / "cmake").chmod(0o755)
+    path = f"{tmp_path}:{os.environ['PATH']}"
+    (line,) = refusal(SOURCE / "deploy/demo", PATH=path)
+    assert "must be CMake 4.4 or later; run deploy/toolchain" in line
+
+
+def test_cmake_refuses_an_old_compiler(tmp_path: Path) -> None:
+    lines = refusal(
+        "cmake", "-GNinja", SOURCE, f"-B{tmp_path}", CXX=OLD_COMPILER
+    )
+    (line,) = (x for x in lines if "needs GCC 16 or later" in x)
+    assert "Run deploy/toolchain" in line
+
+
+def test_the_import_refuses_an_old_library() -> None:
+    library = subprocess.check_output(
+        [OLD_COMPILER, "-print-file-name=libstdc++.so"], text=True
+    )
+    *_, line = refusal(
+        sys.executable, "-S", "-c", "import paramo", LD_PRELOAD=library.strip()
+    )
+    assert line.startswith("ImportError: this Python loads an older C++")
+    assert "libstdcxx>=16" in line
