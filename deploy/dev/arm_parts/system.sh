@@ -62,6 +62,10 @@ make_tools() {
   local search=$system/lib/aarch64-linux-gnu:$libraries
   emulate=$work/tools/emulate
   write_script "$emulate" qemu-aarch64 -cpu neoverse-n1 -L "$system"
+  # CMake also passes the host's Python to its emulator.
+  # shellcheck disable=SC2016
+  write_script "$work/tools/run" sh -c \
+    '[ "$1" = /usr/bin/python3 ] || set -- "$0" "$@"; exec "$@"' "$emulate"
   write_script "$work/tools/ldd" "$emulate" "$system/lib/ld-linux-aarch64.so.1" \
     --library-path "$search" --list
 

@@ -5,7 +5,7 @@ set(CMAKE_CXX_COMPILER $ENV{ARM_WORK}/tools/aarch64-conda-linux-gnu-g++)
 set(PARAMO_OLDEST_GCC 15)  # see install_arm_compiler in deploy/lib.sh
 set(CMAKE_LIBRARY_ARCHITECTURE aarch64-linux-gnu)
 set(CMAKE_SYSROOT $ENV{ARM_WORK}/system)
-set(CMAKE_CROSSCOMPILING_EMULATOR $ENV{ARM_WORK}/tools/emulate)
+set(CMAKE_CROSSCOMPILING_EMULATOR $ENV{ARM_WORK}/tools/run)
 set(CMAKE_FIND_ROOT_PATH_MODE_PROGRAM NEVER)
 foreach(kind LIBRARY INCLUDE PACKAGE)
   set(CMAKE_FIND_ROOT_PATH_MODE_${kind} ONLY)

@@ -41,7 +41,9 @@ if(NOT SKBUILD AND NOT DEFINED Python_EXECUTABLE AND EXISTS /usr/bin/python3)
   set(Python_EXECUTABLE /usr/bin/python3)
 endif()
 find_package(Python COMPONENTS Interpreter Development.Module QUIET)
-find_package(pybind11 CONFIG QUIET)
+if(Python_FOUND)  # pybind11 would otherwise use modules that CMake has removed
+  find_package(pybind11 CONFIG QUIET)
+endif()
 set(PARAMO_PYTHON OFF)
 if(Python_FOUND AND pybind11_FOUND)
   execute_process(COMMAND ${Python_EXECUTABLE} -c "import numpy"
