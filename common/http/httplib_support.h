@@ -1,5 +1,5 @@
 // What the servers on cpp-httplib share. They give the library a stream of
-// their own, and must build with its versions 0.11 to 0.18.
+// their own, and must build with its versions 0.11 to 0.43.
 #pragma once
 
 #include <httplib.h>
@@ -16,7 +16,13 @@ namespace paramo {
 class BlockingHttpStream : public httplib::Stream {
  public:
   bool is_readable() const override { return true; }
+#ifdef CPPHTTPLIB_VERSION_NUM  // 0.18 and earlier lack it
+  bool wait_readable() const override { return true; }
+  bool wait_writable() const override { return true; }
+  time_t duration() const override { return 0; }
+#else
   bool is_writable() const override { return true; }
+#endif
   void get_remote_ip_and_port(std::string&, int&) const override {}
   void get_local_ip_and_port(std::string&, int&) const override {}
   // The library only compares this with FD_SETSIZE.
@@ -68,6 +74,10 @@ bool ProcessHttpRequest(
   const auto simplify = [&](httplib::Request& request) {
     stream.EndHeaders();
     request.headers.erase("Accept-Encoding");
+#ifdef CPPHTTPLIB_VERSION_NUM
+    // The library would wait for an unread body; the servers close instead.
+    request.body_consumed_ = true;
+#endif
     if (prepare) prepare(request);
   };
   bool closed = false;

@@ -16,8 +16,7 @@ esac
 
 # conda_packages FILE  prints the packages of conda.txt for this machine.
 conda_packages() {
-  sed "s/PLATFORM/$conda_platform/; s/ \[$conda_platform\]$//" "$1" |
-    grep '^[a-z][^ ]*$'
+  sed -n "s/PLATFORM/$conda_platform/; /^[a-z]/p" "$1"
 }
 
 # conda_environment DIRECTORY PACKAGE...  creates or updates it. An update keeps

@@ -1,6 +1,6 @@
 """Adds the licences of third-party code to an unpacked wheel.
 
-    notices.py TOOLCHAIN TREE
+    notices.py TREE TOOLCHAIN CUDA
 
 Run it after bundle.py, with the interpreter that provided pybind11.
 """
@@ -39,7 +39,7 @@ deploy/packaging/portable/bundle.py.
 """
 
 
-def main(toolchain: Path, tree: Path) -> None:
+def main(tree: Path, toolchain: Path, cuda: Path) -> None:
     (information,) = tree.glob("*.dist-info")
     notices = information / "third_party"
     bundled = {
@@ -49,11 +49,15 @@ def main(toolchain: Path, tree: Path) -> None:
     records = notices / "conda-meta"
     records.mkdir(parents=True)
     index = []
-    for file in toolchain.glob("conda-meta/*.json"):
+    for file in [
+        *toolchain.glob("conda-meta/*.json"),
+        *cuda.glob("conda-meta/cuda-*.json"),
+    ]:
         package = json.loads(file.read_text())
         project = package["name"].partition("_linux-")[0]
         if project in COMPILED_IN or bundled & set(package["files"]):
-            copy_conda_notices(package, toolchain, notices / package["name"])
+            prefix = file.parents[1]
+            copy_conda_notices(package, prefix, notices / package["name"])
             index.append("{name} {version}: {license}".format_map(package))
             record = {key: package[key] for key in RECORD_KEYS}
             (records / file.name).write_text(json.dumps(record))
@@ -97,4 +101,4 @@ def copy_into(folder: Path, licences: list[Path]) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), Path(sys.argv[2]))
+    main(*map(Path, sys.argv[1:]))
