@@ -31,7 +31,7 @@ std::string Dump(const Json& json) {
   return json.dump(-1, ' ', false, Json::error_handler_t::replace);
 }
 
-const Json& Member(const Json& object, const std::string& key) {
+const Json& Member(const Json& object, std::string_view key) {
   static const Json* const kNull = new Json();
   const auto found = object.find(key);
   return found == object.end() ? *kNull : *found;

@@ -3,6 +3,7 @@
 
 #include <nlohmann/json.hpp>
 #include <string>
+#include <string_view>
 
 namespace paramo::model {
 
@@ -14,7 +15,7 @@ Json ParseObject(const std::string& text);
 std::string Dump(const Json& json);
 
 // Returns null for an absent member, and for any member of a non-object.
-const Json& Member(const Json& object, const std::string& key);
+const Json& Member(const Json& object, std::string_view key);
 // Returns "" for anything but a string.
 std::string TextOf(const Json& json);
 

@@ -201,7 +201,7 @@ class CallGroup {
       const Key key = {call.key, call.mode, call.is_weighted, call.padding,
                        for_gradients ? own : call.pulled.get()};
       const auto [found, is_new] = numbers.try_emplace(key, members_.size());
-      if (is_new) members_.push_back({call.pulled, {}});
+      if (is_new) members_.emplace_back().planned = call.pulled;
       members_[found->second].calls.push_back(i);
       places_[i] = {found->second, call.first};
     }

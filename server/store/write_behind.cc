@@ -14,7 +14,6 @@
 #include "common/base/in_parallel.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "common/clock/deadline.h"
 
 namespace paramo {
 namespace {
@@ -141,14 +140,14 @@ void WriteBehind::RequestPass() {
 
 absl::Status WriteBehind::FlushAll(absl::Duration timeout) {
   const SteadyClock clock;  // the caller waits in real time, whatever clock_ is
-  const Deadline deadline(clock, timeout);
+  const absl::Duration end = clock.Now() + timeout;
   MutexLock lock(mu_);
   ++flush_all_waiters_;
   wake_.NotifyAll();
   size_t dirty_rows = DirtyRows();
   while ((dirty_rows > 0 || round_running_) && !stopping_ &&
-         !deadline.passed()) {
-    settled_.WaitFor(mu_, std::min(deadline.left(), kLookInterval));
+         clock.Now() < end) {
+    settled_.WaitFor(mu_, std::min(end - clock.Now(), kLookInterval));
     dirty_rows = DirtyRows();
   }
   --flush_all_waiters_;

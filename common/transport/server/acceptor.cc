@@ -79,7 +79,7 @@ absl::Status Acceptor::Start(const AllowedUsers& users,
                              HandOver hand_over) {
   PARAMO_ASSIGN_OR_RETURN(users_,
                           UserCheck::Make(users, tls, sockets_.front().get()));
-  refused_.emplace(absl::StrCat(
+  refused_ = std::make_unique<RefusedClients>(absl::StrCat(
       "without TLS, this process serves only ", users_.allowed(),
       ". Join a group that it allows, or have it started with --allow-group "
       "GROUP, --tls-dir or --insecure-listen"));

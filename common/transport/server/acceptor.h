@@ -3,7 +3,7 @@
 #pragma once
 
 #include <functional>
-#include <optional>
+#include <memory>
 #include <thread>
 #include <vector>
 
@@ -61,7 +61,7 @@ class Acceptor {
   // The thread's own.
   Connections connections_;
   UserCheck users_;
-  std::optional<RefusedClients> refused_;  // set by Start
+  std::unique_ptr<RefusedClients> refused_;  // set by Start
   absl::Duration last_complaint_ = -absl::InfiniteDuration();
 
   Gauge& open_;
