@@ -92,10 +92,11 @@ def make_package(folder, *options):
     return package
 
 
-def assert_loads_without_the_toolchain(file: Path) -> None:
-    """Without its cache, the loader finds only the distribution's libraries."""
-    (loader,) = re.findall(r"\t(/\S+)", run("ldd", "/bin/sh"))
-    assert "libstdc++" in run(loader, "--inhibit-cache", "--list", file)
+def assert_loads_from(prefix: Path, file: Path) -> None:
+    """A host without the compiler has only the package's C++ library."""
+    listing = run("ldd", file)
+    assert "not found" not in listing
+    assert f"libstdc++.so.6 => {prefix}/" in listing
 
 
 def test_a_cpp_program_trains_with_the_debian_package(tmp_path):
@@ -108,7 +109,7 @@ def test_a_cpp_program_trains_with_the_debian_package(tmp_path):
     usr = tmp_path / "usr"
     # A missing library would also make dpkg-shlibdeps fail.
     for file in *usr.glob("bin/*"), *usr.rglob("libparamo.so"):
-        assert_loads_without_the_toolchain(file)
+        assert_loads_from(usr, file)
 
     headers = [f"paramo/{h.name}" for h in (usr / "include/paramo").iterdir()]
     Path("main.cc").write_text("".join(
@@ -122,7 +123,7 @@ def test_a_cpp_program_trains_with_the_debian_package(tmp_path):
     run("cmake", "-GNinja", "-Bbuild", f"-DCMAKE_PREFIX_PATH={usr}",
         CXX="/usr/bin/g++")
     run("cmake", "--build", "build")
-    assert_loads_without_the_toolchain(Path("build/my_trainer"))
+    assert_loads_from(usr, Path("build/my_trainer"))
     with dev_cluster(usr / "bin/paramo") as address:
         assert run("build/my_trainer", PARAMO_ADDRESS=address) == FITTED
 

@@ -1,6 +1,7 @@
 """An old compiler, CMake or C++ library is refused with the remedy."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -39,11 +40,10 @@ def test_cmake_refuses_an_old_compiler(tmp_path: Path) -> None:
 
 
 def test_the_import_refuses_an_old_library() -> None:
-    library = subprocess.check_output(
-        [OLD_COMPILER, "-print-file-name=libstdc++.so"], text=True
-    )
+    files = subprocess.check_output(["dpkg", "-L", "libstdc++6"], text=True)
+    (library,) = re.findall(r".*\.so\.6\.0\.\d+$", files, re.MULTILINE)
     *_, line = refusal(
-        sys.executable, "-S", "-c", "import paramo", LD_PRELOAD=library.strip()
+        sys.executable, "-S", "-c", "import paramo", LD_PRELOAD=library
     )
     assert line.startswith("ImportError: this Python loads an older C++")
     assert "libstdcxx>=16" in line
