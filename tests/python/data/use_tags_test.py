@@ -399,7 +399,10 @@ def test_an_erasure_that_misses_a_row_gives_advice(local, cluster, name):
     assert refused.returncode != 0 and "--column" in refused.stderr
     for table in "weight", "embedding":  # the second is a repetition
         done = erase(table, FAN)
-        assert done.returncode == 0 and "paramo:" not in done.stderr
+        assert done.returncode == 0
+        # The models of the earlier tests have the same key, and are named.
+        for line in done.stderr.splitlines():
+            assert "of another model" in line and f" {name}." not in line
         assert not fan_has_row(cluster.table(f"{name}.embedding"))
 
 
