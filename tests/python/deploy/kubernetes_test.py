@@ -140,7 +140,7 @@ def nodes(tmp_path_factory):
                 "storageclass.kubernetes.io/is-default-class": "true"}},
             "provisioner": "kubernetes.io/no-provisioner",
             "allowVolumeExpansion": True})
-        for mode in ["ReadWriteOnce"] * 16 + ["ReadWriteMany"] * 2:
+        for mode in ["ReadWriteOnce"] * 24 + ["ReadWriteMany"] * 4:
             api.call("POST", "persistentvolumes", {
                 "metadata": {"generateName": "volume-"},
                 "spec": {"capacity": {"storage": "20Gi"}, "accessModes": [mode],
