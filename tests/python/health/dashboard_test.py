@@ -63,7 +63,7 @@ class Page:
         wait_until(lambda: self.browser.execute_async_script(script))
 
     def expect_point(self, chart, condition):
-        self.wait(f"Chart.getChart('{chart}')?.data.datasets[0].data"
+        self.wait(f"Chart.getChart('{chart}')?.data.datasets[0]?.data"
                   f".some(({{y}}) => {condition})")
 
     def expect(self, name, text):
