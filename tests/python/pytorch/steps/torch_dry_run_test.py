@@ -112,6 +112,7 @@ def test_the_call_finds_the_keys_and_leaves_no_trace(train, habit):
     found, waits = train(whole, habit)
     torch.testing.assert_close(found, train(None, habit)[0])
     assert waits == [3] + [1] * (STEPS - 1)
+    assert not torch.nn.modules.module._global_forward_pre_hooks
 
 
 @pytest.mark.parametrize("habit", [counts_calls, replaces_buffer])

@@ -381,11 +381,17 @@ def test_the_main_path_inspects_only_in_a_load_and_hooks_nothing(
 
 
 def test_only_two_files_can_inspect_or_hook_the_process():
+    """The hooks of `building` and of `lookups=` end with their block or call,
+    which the tests of those features check."""
     pattern = re.compile(r"currentframe|_getframe|inspect\.stack|import gc|"
                          r"instances_of|register_(optimizer|module)_\w+_hook")
-    assert not [path.name for path in Path(remote.__file__).parent.rglob("*.py")
-                if path.name not in ("callers.py", "heap.py")
-                and pattern.search(path.read_text())]
+    found = {(path.name, match[0])
+             for path in Path(remote.__file__).parent.rglob("*.py")
+             if path.name not in ("callers.py", "heap.py")
+             for match in pattern.finditer(path.read_text())}
+    assert found == {
+        ("build.py", "register_module_parameter_registration_hook"),
+        ("dry_run.py", "register_module_forward_pre_hook")}
 
 
 @pytest.mark.parametrize("placement", PLACEMENTS)
