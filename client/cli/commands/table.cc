@@ -86,10 +86,7 @@ int RunTableCreate(const Args& args) {
       .Texts("param", table.params, "a hyperparameter of the rule; repeatable")
       .Unit("NAME=NUMBER")
       .FlagOnly();
-  config
-      .Text("init", table.init,
-            "constant|uniform|normal:A, uniform:LO,HI, xavier:I,O, "
-            "truncated-normal:MEAN,STD,LO,HI")
+  config.Text("init", table.init, "such as normal:A or uniform:LOW,HIGH")
       .Unit("KIND")
       .FlagOnly();
   config
