@@ -325,9 +325,10 @@ class Listing {
       return object.ok() ? object : locate(object.status(), index);
     };
     const auto accept = [&](size_t index, Object object) {
-      return locate(object.has_value() ? AddFile(std::move(*object))
-                                       : AddPattern(lines[index].pattern),
-                    index);
+      const absl::Status added = object.has_value()
+                                     ? AddFile(*std::move(object))
+                                     : AddPattern(lines[index].pattern);
+      return locate(added, index);
     };
     const bool is_remote = std::ranges::any_of(
         lines, [](const ListLine& line) { return line.at.has_value(); });
