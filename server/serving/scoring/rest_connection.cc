@@ -221,9 +221,10 @@ class RestConnection final : private httplib::Server {
     Post("/", [this](const auto& in, auto& out, const auto& reader) {
       Respond(in, out, &reader);
     });
-    set_post_routing_handler([this](const auto&, httplib::Response& out) {
+    set_post_routing_handler([this](const auto& in, httplib::Response& out) {
       out.headers.erase("Keep-Alive");  // states the library's own limits
-      if (stays_open_ || out.has_header("Connection")) return;
+      out.headers.erase("Connection");  // 0.43 would close after every error
+      if (stays_open_ && in.get_header_value("Connection") != "close") return;
       out.set_header("Connection", "close");
     });
   }
