@@ -41,9 +41,23 @@ def with_timeout(micros):
     return REQUEST | {"parameters": {"timeout": micros}}
 
 
-def send(group, request):
+def connect(group):
+    return socket.create_connection(group.http[0].split(":"), TIMEOUT)
+
+
+def admitted(group):
+    """The process refuses a socket that closes before it has read the owner."""
+    link = connect(group)
+    link.sendall(b"GET /v2/health/live HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    with HTTPResponse(link) as response:
+        response.begin()
+        assert json.loads(response.read()) == {"live": True}
+    return link
+
+
+def send(group, request, link=None):
     body = json.dumps(request)
-    link = socket.create_connection(group.http[0].split(":"), TIMEOUT)
+    link = link or connect(group)
     head = f"Host: localhost\r\nContent-Length: {len(body)}\r\n"
     link.sendall(
         f"POST {group.path}/infer HTTP/1.1\r\n{head}\r\n{body}".encode()
@@ -107,7 +121,7 @@ def test_a_closed_client_is_dropped_but_not_one_that_stops_sending(
         assert receive(waiting) == wanted
 
         with all_turns_taken(group, faults):
-            send(group, with_timeout(HOUR)).close()
+            send(group, with_timeout(HOUR), admitted(group)).close()
             wait_until(lambda: count(group, "cancelled") == 1)
             # That was a sign of overload, which this client must not renew.
             waiting = send(group, with_timeout(HOUR))
