@@ -88,6 +88,20 @@ def test_a_reopened_partition_skips_nothing(start):
             assert list(found) == [(n, n + 1) for n in range(offset, 5)]
 
 
+def test_a_rewind_of_the_consumer_repeats_nothing(start):
+    """librdkafka rewinds a partition if the retry of a lookup of its oldest
+    offset comes after the partition was assigned again."""
+    broker = start(1)
+    broker.produce(range(5))
+    with contextlib.closing(open_stream(broker, 1).read(0, 3)) as reader:
+        found = filter(None, reader)
+        assert [next(found), next(found)] == [(3, 4), (4, 5)]
+        consumer = reader.gi_frame.f_locals["consumer"]
+        consumer.seek(kafka.TopicPartition(TOPIC, 0, 0))
+        broker.produce([5])
+        assert next(found) == (5, 6)
+
+
 def test_a_backlog_beyond_the_buffers_is_read_in_order(start):
     broker = start(2)
     broker.produce(range(2000), padding=100_000)
