@@ -82,13 +82,17 @@ int MessageLimit(size_t message_bytes_max) {
 }  // namespace
 
 void KeepGrpcInitialised() {
-  [[maybe_unused]] static const bool once = [] {
+  [[maybe_unused]] static grpc_channel* const kept = [] {
     // Abseil otherwise does this in the first contended lock, and overwrites
     // errno. gRPC 1.51 takes a lock between connect() and reading errno, so one
     // of several simultaneous connections would fail with ENOENT.
     absl::base_internal::NominalCPUFrequency();
     grpc_init();
-    return true;
+    // This channel never connects, but it keeps gRPC's event engine. Without a
+    // channel, the engine's detached threads end and free their OpenSSL state,
+    // which OpenSSL also frees when the process exits.
+    return grpc_lame_client_channel_create("unused", GRPC_STATUS_UNAVAILABLE,
+                                           "unused");
   }();
 }
 
