@@ -50,12 +50,10 @@ Lsn ClosedRound::NewestLsnBefore(const TableShard& table) const {
 
 void ClosedRound::ApplySelected(absl::Span<uint32_t> places) {
   const auto other = static_cast<uint32_t>(mean_.rows());
-  if (found_ == nullptr) {
-    found_ = std::make_unique_for_overwrite<uint32_t[]>(other + 1);
-    found_[other] = kNoRow;
-  }
-  Apply(found_.get());
-  for (uint32_t& place : places) place = found_[std::min(place, other)];
+  uint32_t* found = mean_.notes();  // row numbers, by place
+  found[other] = kNoRow;
+  Apply(found);
+  for (uint32_t& place : places) place = found[std::min(place, other)];
 }
 
 // `found` may be null.

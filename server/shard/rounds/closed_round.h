@@ -7,7 +7,6 @@
 
 #include <cstddef>
 #include <cstdint>
-#include <memory>
 
 #include "absl/types/span.h"
 #include "server/shard/rounds/round_mean.h"
@@ -51,7 +50,6 @@ class ClosedRound {
   const Lsn lsn_;
   uint64_t most_rows_ = 0;  // of any of its tables; set while mean_ is made
   RoundMean mean_;
-  std::unique_ptr<uint32_t[]> found_;  // row numbers, by place
 };
 
 }  // namespace paramo

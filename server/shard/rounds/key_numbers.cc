@@ -17,13 +17,6 @@ inline uint64_t HashOfPair(TableId table, Key key) {
   return folded ^ (folded >> 32);
 }
 
-template <typename T>
-void Reallocate(std::unique_ptr<T[]>& items, size_t size, size_t capacity) {
-  auto larger = std::make_unique_for_overwrite<T[]>(capacity);
-  std::copy_n(items.get(), size, larger.get());
-  items = std::move(larger);
-}
-
 }  // namespace
 
 inline size_t KeyNumbers::SlotOf(TableId table, Key key) const {
@@ -41,9 +34,19 @@ void KeyNumbers::Reserve(size_t more) {
   constexpr size_t kSlotsPerKey = 3;
   const size_t needed = kSlotsPerKey * (size() + more);
   if (needed <= slots_.size()) return;
-  slots_.assign(std::bit_ceil(needed), kNone);
-  Reallocate(keys_, size_, slots_.size() / kSlotsPerKey);
-  Reallocate(tables_, size_, slots_.size() / kSlotsPerKey);
+  const size_t slots = std::bit_ceil(needed);
+  const size_t capacity = slots / kSlotsPerKey;
+  const Arena old =
+      std::exchange(arena_, Arena(Arena::BytesOf<uint32_t>(slots) +
+                                  Arena::BytesOf<Key>(capacity) +
+                                  Arena::BytesOf<TableId>(capacity)));
+  const Key* keys = std::exchange(keys_, arena_.Take<Key>(capacity));
+  const TableId* tables =
+      std::exchange(tables_, arena_.Take<TableId>(capacity));
+  std::copy_n(keys, size_, keys_);
+  std::copy_n(tables, size_, tables_);
+  slots_ = {arena_.Take<uint32_t>(slots), slots};
+  std::ranges::fill(slots_, kNone);
   for (uint32_t number = 0; number < size_; ++number) {
     slots_[SlotOf(tables_[number], keys_[number])] = number;
   }

@@ -3,11 +3,11 @@
 
 #include <cstddef>
 #include <cstdint>
-#include <memory>
-#include <vector>
+#include <span>
 
 #include "absl/types/span.h"
 #include "common/base/ids.h"
+#include "common/mem/arena.h"
 
 namespace paramo {
 
@@ -30,9 +30,10 @@ class KeyNumbers {
   // The slot that has the pair, or the empty one where it belongs.
   size_t SlotOf(TableId table, Key key) const;
 
-  std::vector<uint32_t> slots_;  // numbers; the size is a power of two
-  std::unique_ptr<Key[]> keys_;  // by number, as is the next
-  std::unique_ptr<TableId[]> tables_;
+  Arena arena_;                // holds the three arrays
+  std::span<uint32_t> slots_;  // numbers; the size is a power of two
+  Key* keys_ = nullptr;        // by number, as is the next
+  TableId* tables_ = nullptr;
   uint32_t size_ = 0;
 };
 

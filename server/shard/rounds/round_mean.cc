@@ -36,19 +36,13 @@ float LoadFloat(const float* unaligned, size_t i) {
 RoundMean::RoundMean(Round round,
                      absl::FunctionRef<TableInfo(TableId)> describe)
     : round_(std::move(round)) {
+  AllocateArrays();
   ListShares(describe);
   uint32_t terms = 0;
   for (Table& table : tables_) table.begin = table.end = terms += table.end;
-  terms_ = std::make_unique_for_overwrite<Term[]>(terms);
-  order_ = std::make_unique_for_overwrite<uint32_t[]>(terms);
-  rows_.resize(rows() + 1);
-  selected_.reserve(tables_.size());
-  // Selecting writes one place ahead.
-  selected_keys_ = std::make_unique_for_overwrite<Key[]>(rows() + 1);
-  selected_terms_ = std::make_unique_for_overwrite<uint32_t[]>(rows() + 1);
   // Lists grow at the front, so the last contribution comes first.
   uint32_t term_count = 0;
-  for (size_t share = shares_.size(); share-- > 0;) {
+  for (size_t share = share_count_; share-- > 0;) {
     // A share has too few rows for the processor to prefetch them by itself.
     if (constexpr size_t kAhead = 2; share >= kAhead) {
       const Share& coming = shares_[share - kAhead];
@@ -60,29 +54,49 @@ RoundMean::RoundMean(Round round,
   }
 }
 
-// Leaves the number of each table's terms in its `end`.
-void RoundMean::ListShares(absl::FunctionRef<TableInfo(TableId)> describe) {
-  uint64_t examples = 0;
-  size_t parts = 0, tables = 0;
-  for (const auto& [worker, step] : round_.steps) {
+// Groups the remaining keys first, because the sizes depend on them.
+void RoundMean::AllocateArrays() {
+  size_t terms = 0, parts = 0, tables = 0;
+  for (auto& [worker, step] : round_.steps) {
     if (!step.ended) continue;
-    examples += step.examples;
-    for (const Contribution& contribution : step.contributions) {
+    for (Contribution& contribution : step.contributions) {
+      round_.Group(contribution);
+      terms += contribution.numbers.size();
       parts += contribution.parts.size();
       tables = std::max(tables, contribution.parts.size());
     }
   }
   tables_.reserve(tables);
   table_indices_.reserve(tables);
-  shares_.reserve(parts);
-  for (auto& [worker, step] : round_.steps) {
+  selected_.reserve(tables);
+  const size_t places = rows() + 1;  // selecting writes one place ahead
+  arena_ =
+      Arena(Arena::BytesOf<Share>(parts) + Arena::BytesOf<Term>(terms) +
+            Arena::BytesOf<uint32_t>(terms) + Arena::BytesOf<Row>(places) +
+            Arena::BytesOf<Key>(places) + 2 * Arena::BytesOf<uint32_t>(places));
+  shares_ = arena_.Take<Share>(parts);
+  terms_ = arena_.Take<Term>(terms);
+  order_ = arena_.Take<uint32_t>(terms);
+  rows_ = arena_.Take<Row>(places);
+  selected_keys_ = arena_.Take<Key>(places);
+  selected_terms_ = arena_.Take<uint32_t>(places);
+  notes_ = arena_.Take<uint32_t>(places);
+  std::fill_n(rows_, places, Row{});
+}
+
+// Leaves the number of each table's terms in its `end`.
+void RoundMean::ListShares(absl::FunctionRef<TableInfo(TableId)> describe) {
+  uint64_t examples = 0;
+  for (const auto& [worker, step] : round_.steps) {
+    if (step.ended) examples += step.examples;
+  }
+  for (const auto& [worker, step] : round_.steps) {
     if (!step.ended) continue;
     const float weight =
         step.examples == 0
             ? 0
             : static_cast<float>(step.examples) / static_cast<float>(examples);
-    for (Contribution& contribution : step.contributions) {
-      round_.Group(contribution);
+    for (const Contribution& contribution : step.contributions) {
       charged_ = charged_ && !contribution.grouping.empty();
       const uint32_t* numbers = contribution.numbers.data();
       for (const ContributedRows& part : contribution.parts) {
@@ -105,7 +119,7 @@ void RoundMean::AddShare(const ContributedRows& part, const uint32_t* numbers,
   if (table.info.dim == 0 || weight == 0) return;
   if (table.lr_scale != part.lr_scale) table.lr_scale.reset();
   table.end += part.keys.size();
-  shares_.push_back({&part, numbers, part.codec, weight, entry->second});
+  shares_[share_count_++] = {&part, numbers, part.codec, weight, entry->second};
 }
 
 // Here and in selecting, a write is made in any case and kept by advancing a
@@ -159,15 +173,14 @@ void RoundMean::Select(TableId table, absl::Span<const Key> keys,
 // Another thread may have made the arrays.
 void RoundMean::SelectRest() {
   if (tables_.empty()) return;
-  PrefetchStart(rows_.data(), rows_.size());
-  PrefetchStart(shares_.data(), shares_.size());
-  PrefetchStart(order_.get(), tables_.back().end);
-  PrefetchStart(terms_.get(), tables_.back().end);
+  PrefetchStart(rows_, rows() + 1);
+  PrefetchStart(shares_, share_count_);
+  PrefetchStart(order_, tables_.back().end);
+  PrefetchStart(terms_, tables_.back().end);
   for (uint32_t index = 0; index < tables_.size(); ++index) {
     uint32_t end = places_;
-    for (const uint32_t number :
-         absl::MakeConstSpan(order_.get() + tables_[index].begin,
-                             order_.get() + tables_[index].end)) {
+    for (const uint32_t number : absl::MakeConstSpan(
+             order_ + tables_[index].begin, order_ + tables_[index].end)) {
       const uint32_t term = std::exchange(rows_[number].first_term, kNone);
       selected_keys_[end] = round_.keys.key(number);
       selected_terms_[end] = term;

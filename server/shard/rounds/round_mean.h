@@ -5,11 +5,12 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
-#include <vector>
 
 #include "absl/container/flat_hash_map.h"
+#include "absl/container/inlined_vector.h"
 #include "absl/functional/function_ref.h"
 #include "absl/types/span.h"
+#include "common/mem/arena.h"
 #include "server/shard/rounds/round.h"
 
 namespace paramo {
@@ -29,7 +30,8 @@ struct MeanGradient {
 // with one fused multiply-add, so the bits do not depend on the arrival order.
 //
 // Rows are selected and then summed, each at most once. A row's *place* is its
-// position in the order of selection. All tables share the arrays below.
+// position in the order of selection. All tables share the arrays below, which
+// lie in one arena.
 // Threads: one at a time.
 class RoundMean {
  public:
@@ -63,6 +65,8 @@ class RoundMean {
   void Select(TableId table, absl::Span<const Key> keys, uint32_t* places);
   void SelectRest();
   absl::Span<const Selection> selected() const { return selected_; }
+  // [rows() + 1], uninitialized. The caller may keep a number for each place.
+  uint32_t* notes() { return notes_; }
 
   // Passes the selected rows to `apply` in order, a few hundred at a time, and
   // clears the selection.
@@ -95,6 +99,7 @@ class RoundMean {
     uint32_t end = 0;
   };
 
+  void AllocateArrays();
   void ListShares(absl::FunctionRef<TableInfo(TableId)> describe);
   void AddShare(const ContributedRows& part, const uint32_t* numbers,
                 float weight, absl::FunctionRef<TableInfo(TableId)> describe);
@@ -109,18 +114,21 @@ class RoundMean {
 
   Round round_;
   bool charged_ = true;
-  std::vector<Table> tables_;
+  absl::InlinedVector<Table, 64> tables_;
   absl::flat_hash_map<TableId, uint32_t> table_indices_;
-  std::vector<Share> shares_;  // in the order of the sum
-  std::unique_ptr<Term[]> terms_;
+  Arena arena_;
+  Share* shares_ = nullptr;  // in the order of the sum
+  uint32_t share_count_ = 0;
+  Term* terms_ = nullptr;
   // By number in round_.keys. One more row stands for all other keys.
-  std::vector<Row> rows_;
-  std::unique_ptr<uint32_t[]> order_;  // numbers, table by table
+  Row* rows_ = nullptr;
+  uint32_t* order_ = nullptr;  // numbers, table by table
 
-  std::vector<Selection> selected_;
-  uint32_t places_ = 0;                         // rows selected so far
-  std::unique_ptr<Key[]> selected_keys_;        // by place, as is the next
-  std::unique_ptr<uint32_t[]> selected_terms_;  // the first of each
+  absl::InlinedVector<Selection, 64> selected_;
+  uint32_t places_ = 0;                 // rows selected so far
+  Key* selected_keys_ = nullptr;        // by place, as are the next two
+  uint32_t* selected_terms_ = nullptr;  // the first of each
+  uint32_t* notes_ = nullptr;
   std::unique_ptr<float[]> scratch_;
   size_t scratch_floats_ = 0;
 };

@@ -1,9 +1,10 @@
 #include "server/shard/rows/pulled_rows.h"
 
+#include <algorithm>
 #include <cstring>
 #include <numeric>
-#include <vector>
 
+#include "absl/container/fixed_array.h"
 #include "absl/container/inlined_vector.h"
 #include "server/shard/rounds/closed_round.h"
 
@@ -11,6 +12,10 @@ namespace paramo {
 namespace {
 
 using RowLookups = absl::InlinedVector<RowLookup, 64>;
+// The share of a shard in a usual step fits on the stack, which is in the
+// cache: 1,024 keys x 16 B = 16 KiB for a refresh.
+template <typename T>
+using PerKey = absl::FixedArray<T, 1024>;
 
 size_t CountKeys(absl::Span<const PulledPart> parts) {
   size_t count = 0;
@@ -18,16 +23,13 @@ size_t CountKeys(absl::Span<const PulledPart> parts) {
   return count;
 }
 
-// Returns the places of all parts' keys in the round.
-std::vector<uint32_t> SelectInRound(absl::Span<const PulledPart> parts,
-                                    ClosedRound& round) {
-  std::vector<uint32_t> places(CountKeys(parts));
-  uint32_t* next = places.data();
+// Writes the places of all parts' keys in the round.
+void SelectInRound(absl::Span<const PulledPart> parts, ClosedRound& round,
+                   uint32_t* places) {
   for (const auto& [part, table] : parts) {
-    round.Select(part->table(), part->keys, next);
-    next += part->keys.size();
+    round.Select(part->table(), part->keys, places);
+    places += part->keys.size();
   }
-  return places;
 }
 
 // The keys of a refresh that must be looked up, after it has applied the
@@ -37,12 +39,13 @@ std::vector<uint32_t> SelectInRound(absl::Span<const PulledPart> parts,
 struct RefreshCandidates {
   RefreshCandidates(absl::Span<const PulledPart> parts, size_t key_count,
                     std::optional<Lsn> since, ClosedRound* round)
-      : indices(key_count),
-        keys(key_count),
-        known(round != nullptr
-                  ? SelectInRound(parts, *round)
-                  : std::vector<uint32_t>(key_count, RoundMean::kNone)) {
+      : indices(key_count), keys(key_count), known(key_count) {
     static_assert(RoundMean::kNone == kNoRow);
+    if (round != nullptr) {
+      SelectInRound(parts, *round, known.data());
+    } else {
+      std::ranges::fill(known, RoundMean::kNone);
+    }
     lookups.reserve(parts.size());
     size_t offset = 0;
     for (const auto& [part, table] : parts) {
@@ -52,9 +55,10 @@ struct RefreshCandidates {
       } else if (ReadsOnlyFromRound({part, table}, since, round)) {
         wanted = KeepShared(part->keys, offset);
       } else {
-        std::iota(&indices[offset], &indices[offset] + wanted.size(), 0);
+        std::iota(indices.data() + offset,
+                  indices.data() + offset + wanted.size(), 0);
       }
-      lookups.push_back(table->ToRead(wanted, &known[offset]));
+      lookups.push_back(table->ToRead(wanted, known.data() + offset));
       offset += part->keys.size();
     }
     if (round != nullptr) round->ApplySelected(absl::MakeSpan(known));
@@ -70,13 +74,13 @@ struct RefreshCandidates {
       known[end] = place;
       end += place != RoundMean::kNone ? 1 : 0;
     }
-    return {&keys[offset], end - offset};
+    return {keys.data() + offset, end - offset};
   }
 
-  std::vector<uint32_t> indices;  // within the part
-  std::vector<Key> keys;
-  std::vector<uint32_t> known;  // places, and in the end row numbers
-  RowLookups lookups;           // one for each part
+  PerKey<uint32_t> indices;  // within the part
+  PerKey<Key> keys;
+  PerKey<uint32_t> known;  // places, and in the end row numbers
+  RowLookups lookups;      // one for each part
 };
 
 }  // namespace
@@ -90,9 +94,9 @@ bool ReadsOnlyFromRound(const PulledPart& part, std::optional<Lsn> since,
 
 void CopyPulledRows(const SectionTask& pull, absl::Span<const PulledPart> parts,
                     ClosedRound* round) {
-  std::vector<uint32_t> known;
+  PerKey<uint32_t> known(round != nullptr ? CountKeys(parts) : 0);
   if (round != nullptr) {
-    known = SelectInRound(parts, *round);
+    SelectInRound(parts, *round, known.data());
     round->ApplySelected(absl::MakeSpan(known));
   }
   RowLookups lookups;
@@ -100,8 +104,8 @@ void CopyPulledRows(const SectionTask& pull, absl::Span<const PulledPart> parts,
   size_t offset = 0;
   for (const auto& [part, table] : parts) {
     if (part->form().plain()) {
-      lookups.push_back(
-          table->ToRead(part->keys, known.empty() ? nullptr : &known[offset]));
+      lookups.push_back(table->ToRead(
+          part->keys, known.empty() ? nullptr : known.data() + offset));
     }
     offset += part->keys.size();
   }

@@ -236,10 +236,10 @@ TEST(BundleAllocationsTest, DoNotGrowWithTables) {
 // A server repeats these for each of its shards.
 TEST(BundleAllocationsTest, AreFewInAStep) {
   const StepAllocations round = CountStep(SyncKind::kBsp, 1, 24);
-  EXPECT_LE(round.primary, 38U);
-  EXPECT_LE(round.backup, 25U);
+  EXPECT_LE(round.primary, 25U);
+  EXPECT_LE(round.backup, 16U);
   const StepAllocations async = CountStep(SyncKind::kAsync, 1, 24);
-  EXPECT_LE(async.primary, 14U);
+  EXPECT_LE(async.primary, 12U);
   EXPECT_LE(async.backup, 6U);
 }
 
