@@ -8,9 +8,9 @@ paramo_library(server/shard
     rounds/closed_round.cc rounds/key_numbers.cc rounds/round.cc
     rounds/round_durability.cc rounds/round_mean.cc rounds/round_memory.cc
     rows/announced_rows.cc rows/largest_table.cc
-    rows/cold_row_loader.cc rows/flush_progress.cc rows/pulled_rows.cc
-    rows/row_evictor.cc rows/row_expirer.cc rows/row_limiter.cc
-    rows/row_residency.cc rows/row_trim.cc
+    rows/cold_row_loader.cc rows/flush_progress.cc rows/paced_reader.cc
+    rows/pulled_rows.cc rows/row_evictor.cc rows/row_expirer.cc
+    rows/row_limiter.cc rows/row_residency.cc rows/row_trim.cc
     sessions/job_table.cc sessions/membership.cc sessions/session.cc
     sessions/session_table.cc
   DEPS paramo::common_wire paramo::common_strand paramo::common_metrics

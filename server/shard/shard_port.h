@@ -32,7 +32,13 @@ class ShardPort : public ReplicaEffects {
   // Runs `read` on a thread that may wait for the disk; never when the server
   // stops.
   virtual void ReadStore(std::function<void()> read) = 0;
-  // The same for long work that does not read the disk.
+  // Reserves `cpu_time` of the server's share for deleting evicted rows, and
+  // returns how long that work must wait.
+  virtual absl::Duration ReserveDeletion(absl::Duration /*cpu_time*/,
+                                         absl::Duration /*now*/) {
+    return absl::ZeroDuration();
+  }
+  // As ReadStore, for long work that does not read the disk.
   void RunInBackground(std::function<void()> work) {
     ReadStore(std::move(work));
   }

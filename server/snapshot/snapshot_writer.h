@@ -12,11 +12,11 @@
 
 #include "common/base/mutex.h"
 #include "common/blob/interruptible_store.h"
+#include "common/clock/cpu_share.h"
 #include "common/snapshot/chunk.h"
 #include "server/copy/table_sink.h"
 #include "server/shard/shard.h"
 #include "server/snapshot/capture_reader.h"
-#include "server/snapshot/cpu_share.h"
 
 namespace paramo {
 namespace v1 {

@@ -110,7 +110,8 @@ ReplicaIo::ReplicaIo(MetaStore& meta, RowStore& rows, ServerLog& log,
       on_failed_(std::move(on_failed)),
       // Each thread waits for one shard's batch of reads, which may be small.
       readers_("row-fetch", std::clamp(4 * AvailableCpus(), 8, 32)),
-      scanners_("row-scan", std::clamp(AvailableCpus(), 2, 8)) {}
+      scanners_("row-scan", std::clamp(AvailableCpus(), 2, 8)),
+      deletion_share_(AvailableCpus()) {}
 
 ReplicaIo::~ReplicaIo() { Stop(); }
 

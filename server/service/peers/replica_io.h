@@ -13,6 +13,7 @@
 
 #include "common/base/mutex.h"
 #include "common/base/worker_pool.h"
+#include "common/clock/cpu_share.h"
 #include "server/replication/config.h"
 #include "server/service/peers/checkpoint_sender.h"
 #include "server/service/peers/checkpoint_taker.h"
@@ -82,6 +83,7 @@ class ReplicaIo {
   void FetchRows(ShardId shard, ColdTables rows,
                  std::function<void(FetchedRows)> done);
   void ReadStore(std::function<void()> read) { scanners_.Run(std::move(read)); }
+  CpuShare& deletion_share() { return deletion_share_; }
 
   // A part has come for one of our shards; `done` is called when it is stored.
   void TakeCheckpoint(std::string part, std::function<void(absl::Status)> done);
@@ -104,6 +106,7 @@ class ReplicaIo {
   std::thread thread_;
   WorkerPool readers_;
   WorkerPool scanners_;  // their long reads must not delay a fetch
+  CpuShare deletion_share_;
 
   Mutex mu_;
   CondVar wake_;

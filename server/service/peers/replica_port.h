@@ -55,6 +55,10 @@ class ReplicaPort final : public ShardPort {
   void ReadStore(std::function<void()> read) override {
     world_.io->ReadStore(std::move(read));
   }
+  absl::Duration ReserveDeletion(absl::Duration cpu_time,
+                                 absl::Duration now) override {
+    return world_.io->deletion_share().Charge(cpu_time, now);
+  }
   void Release(Lsn lsn) override { world_.log->Release(shard_, lsn); }
 
   void NoteStopped() override { world_.io->NoteStopped(shard_); }

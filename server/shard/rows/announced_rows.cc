@@ -13,8 +13,8 @@ namespace {
 // The memory that a protection takes, with its entries in ProtectedKeys.
 constexpr size_t kProtectedKeyBytes = 40;
 constexpr size_t kProtectionBytes = 256;
-// Each announcement looks at all protections of its shard.
-constexpr size_t kProtectionsMax = 4096;
+constexpr size_t kProtectionsMax = 4096;  // of a shard
+constexpr absl::Duration kGatherTime = absl::Milliseconds(100);
 
 }  // namespace
 
@@ -81,10 +81,18 @@ AnnouncedRows::Protection::~Protection() {
 
 void AnnouncedRows::Add(const Announcement& announcement, absl::Duration now,
                         uint64_t bytes_max) {
-  protections_.remove_if([&](const Protection& old) {
-    return old.sender == announcement.sender &&
-           old.until_sequence <= announcement.sequence;
+  std::list<Protection>& own = protections_[announcement.sender];
+  protection_count_ -= own.remove_if([&](const Protection& old) {
+    return old.until_sequence <= announcement.sequence;
   });
+  const bool has_enough = ProtectAndGather(announcement, now, bytes_max);
+  if (own.empty()) protections_.erase(announcement.sender);
+  if (gathered_++ == 0) gathered_at_ = now;
+  if (has_enough || gathered_ >= protections_.size()) FetchGathered();
+}
+
+bool AnnouncedRows::ProtectAndGather(const Announcement& announcement,
+                                     absl::Duration now, uint64_t bytes_max) {
   for (const auto& part : announcement.parts) tables_.PrefetchTable(part.table);
   TableKeysList parts;
   size_t key_count = 0;
@@ -94,18 +102,20 @@ void AnnouncedRows::Add(const Announcement& announcement, absl::Duration now,
     parts.push_back({table, part.keys});
     key_count += part.keys.size();
   }
-  if (key_count == 0) return;
+  if (key_count == 0) return false;
   const Endangered endangered(parts, key_count);
   size_t ignored = endangered.key_count();
   BudgetCharge charge;
-  if (ignored > 0 && protections_.size() < kProtectionsMax &&
+  bool has_enough = false;
+  if (ignored > 0 && protection_count_ < kProtectionsMax &&
       announcement.memory->TryCharge(
           kProtectionBytes + (parts.size() + ignored) * kProtectedKeyBytes,
           charge)) {
-    Protection& protection = protections_.emplace_back();
-    protection.sender = announcement.sender;
+    Protection& protection = protections_[announcement.sender].emplace_back();
+    ++protection_count_;
     protection.until_sequence = announcement.sequence + announcement.keep;
     protection.until = now + absl::Seconds(wire::kHintSeconds);
+    expires_at_ = std::min(expires_at_, protection.until);
     protection.charge = std::move(charge);
     protection.parts.reserve(parts.size());
     protection.keys.reserve(ignored);
@@ -115,11 +125,17 @@ void AnnouncedRows::Add(const Announcement& announcement, absl::Duration now,
       if (count <= resident) continue;
       cold.push_back({table, keys.first(count).subspan(resident)});
     }
-    loader_.PrefetchCold(cold, bytes_max);
+    has_enough = loader_.Gather(cold, bytes_max);
     ignored -= protection.keys.size();
   }
   counters_.announced_keys.Add(key_count - ignored);
   counters_.announced_keys_ignored.Add(ignored);
+  return has_enough;
+}
+
+void AnnouncedRows::FetchGathered() {
+  gathered_ = 0;
+  loader_.FetchGathered();
 }
 
 size_t AnnouncedRows::Protect(TableShard& table, absl::Span<const Key> keys,
@@ -139,9 +155,16 @@ size_t AnnouncedRows::Protect(TableShard& table, absl::Span<const Key> keys,
 }
 
 void AnnouncedRows::Expire(absl::Duration now) {
-  while (!protections_.empty() && protections_.front().until <= now) {
-    protections_.pop_front();
+  if (is_gathering() && now >= gathered_at_ + kGatherTime) FetchGathered();
+  if (now < expires_at_) return;
+  expires_at_ = absl::InfiniteDuration();
+  for (auto& [sender, own] : protections_) {
+    protection_count_ -=
+        own.remove_if([&](const Protection& one) { return one.until <= now; });
+    if (!own.empty()) expires_at_ = std::min(expires_at_, own.front().until);
   }
+  absl::erase_if(protections_,
+                 [](const auto& entry) { return entry.second.empty(); });
 }
 
 }  // namespace paramo

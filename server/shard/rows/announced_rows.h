@@ -6,6 +6,7 @@
 #include <memory>
 #include <vector>
 
+#include "absl/container/flat_hash_map.h"
 #include "absl/time/time.h"
 #include "common/mem/budget.h"
 #include "server/shard/counters.h"
@@ -31,6 +32,10 @@ struct Announcement {
 // Only rows that are evicted or could be evicted now are protected. A dirty row
 // gets UseCredit instead, which keeps it from the next flush. Protected rows
 // take at most half of a table's budget; further keys are ignored.
+//
+// A small fetch costs several times as much per row as a large one. The evicted
+// rows are therefore gathered until there was an announcement for each sender,
+// until they are many, or for 100 ms. A request's fetch takes them along.
 // Threads: the shard's strand.
 class AnnouncedRows {
  public:
@@ -42,8 +47,10 @@ class AnnouncedRows {
   // `bytes_max`: see ColdRowLoader::Prefetch.
   void Add(const Announcement& announcement, absl::Duration now,
            uint64_t bytes_max);
-  // Releases the announcements whose time is over.
+  // Releases the announcements whose time is over, and fetches the rows that
+  // were gathered for long enough.
   void Expire(absl::Duration now);
+  bool is_gathering() const { return gathered_ > 0; }
 
  private:
   // Protects its keys for as long as it exists.
@@ -57,7 +64,6 @@ class AnnouncedRows {
     Protection& operator=(const Protection&) = delete;
     ~Protection();
 
-    uint64_t sender = 0;
     uint64_t until_sequence = 0;
     absl::Duration until;
     std::vector<Part> parts;
@@ -67,6 +73,10 @@ class AnnouncedRows {
 
   class Endangered;
 
+  // Returns whether enough rows are gathered for a fetch.
+  bool ProtectAndGather(const Announcement& announcement, absl::Duration now,
+                        uint64_t bytes_max);
+  void FetchGathered();
   // Returns how many of the first keys it has protected.
   static size_t Protect(TableShard& table, absl::Span<const Key> keys,
                         Protection& protection);
@@ -74,7 +84,12 @@ class AnnouncedRows {
   ShardTables& tables_;
   ColdRowLoader& loader_;
   ShardCounters& counters_;
-  std::list<Protection> protections_;  // oldest first
+  // By sender, oldest first. No list is empty.
+  absl::flat_hash_map<uint64_t, std::list<Protection>> protections_;
+  size_t protection_count_ = 0;
+  absl::Duration expires_at_ = absl::InfiniteDuration();  // none ends earlier
+  size_t gathered_ = 0;         // announcements since the last FetchGathered
+  absl::Duration gathered_at_;  // the first of them
 };
 
 }  // namespace paramo

@@ -10,6 +10,8 @@ namespace {
 
 // Fetched rows are in memory twice until they are inserted.
 constexpr uint64_t kFetchBytes = uint64_t{4} << 20;
+// PageFetcher has that many reads in flight, so more would save little.
+constexpr size_t kGatheredRowsMax = 128;
 
 bool Contains(const ColdTables& tables, TableId table, Key key) {
   const auto keys = tables.find(table);
@@ -136,17 +138,29 @@ void ColdRowLoader::Prefetch(absl::Span<const TableKeys> parts,
                              uint64_t bytes_max) {
   uint64_t bytes = WantedBytes();
   ForEachCold(parts, [&](const TableKeys& cold) {
-    return WantWithin(cold, bytes_max, bytes);
+    const TableId table = cold.table->config().id;
+    bytes += BytesOf(table, cold.keys.size());
+    if (bytes <= bytes_max) Want(table, cold.keys);
+    return bytes <= bytes_max;
   });
   StartFetch();
 }
 
-void ColdRowLoader::PrefetchCold(absl::Span<const TableKeys> cold,
-                                 uint64_t bytes_max) {
+bool ColdRowLoader::Gather(absl::Span<const TableKeys> cold,
+                           uint64_t bytes_max) {
   uint64_t bytes = WantedBytes();
-  for (const TableKeys& part : cold) {
-    if (!WantWithin(part, bytes_max, bytes)) break;
+  for (const auto& [table, keys] : cold) {
+    bytes += BytesOf(table->config().id, keys.size());
+    if (bytes > bytes_max) break;
+    AddWanted(table->config().id, keys);
   }
+  size_t rows = 0;
+  for (const auto& [id, keys] : wanted_) rows += keys.size();
+  return rows >= kGatheredRowsMax || bytes > bytes_max / 2;
+}
+
+void ColdRowLoader::FetchGathered() {
+  is_due_ = !wanted_.empty();
   StartFetch();
 }
 
@@ -220,17 +234,14 @@ uint64_t ColdRowLoader::WantedBytes() const {
   return bytes;
 }
 
-// Adds the rows to `bytes`, and requests them unless that exceeds `bytes_max`.
-bool ColdRowLoader::WantWithin(const TableKeys& cold, uint64_t bytes_max,
-                               uint64_t& bytes) {
-  const TableId table = cold.table->config().id;
-  bytes += BytesOf(table, cold.keys.size());
-  if (bytes <= bytes_max) Want(table, cold.keys);
-  return bytes <= bytes_max;
+// Both return whether some of the rows come after the running fetch.
+bool ColdRowLoader::Want(TableId table, absl::Span<const Key> cold) {
+  const bool later = AddWanted(table, cold);
+  is_due_ = is_due_ || later;
+  return later;
 }
 
-// Returns whether some of the rows come after the running fetch.
-bool ColdRowLoader::Want(TableId table, absl::Span<const Key> cold) {
+bool ColdRowLoader::AddWanted(TableId table, absl::Span<const Key> cold) {
   bool later = false;
   std::vector<Key>* wanted = nullptr;
   for (const Key key : cold) {
@@ -249,7 +260,7 @@ bool ColdRowLoader::Want(TableId table, absl::Span<const Key> cold) {
 // A fetch that has no keys left still runs, because requests wait for it.
 void ColdRowLoader::StartFetch() {
   if (!fetching_.empty()) return;
-  if (batch_.empty()) {
+  if (batch_.empty() && std::exchange(is_due_, false)) {
     batch_.swap(wanted_);
     for (auto& [id, keys] : batch_) SortDistinct(keys);
   }

@@ -73,9 +73,12 @@ class ColdRowLoader {
   // Requests cold rows without a ticket, unless more than `bytes_max` of rows
   // would then wait to be read.
   void Prefetch(absl::Span<const TableKeys> parts, uint64_t bytes_max);
-  // The same for keys that are known to be cold.
-  void PrefetchCold(absl::Span<const TableKeys> cold, uint64_t bytes_max);
   void Prefetch(const HeldRows& rows);
+  // The same for keys that are known to be cold, but they only join the next
+  // fetch that something else starts. Returns whether enough rows wait for a
+  // fetch of their own.
+  bool Gather(absl::Span<const TableKeys> cold, uint64_t bytes_max);
+  void FetchGathered();
 
   // Whether a ticket has been granted since the last call.
   bool TakeGrantSignal() { return granted_ && granted_.exchange(false); }
@@ -113,8 +116,8 @@ class ColdRowLoader {
   uint64_t BytesOf(TableId table, size_t cold_keys) const;
   bool Enter(LoadGate& gate, uint64_t bytes, TicketPtr& ticket);
   uint64_t WantedBytes() const;
-  bool WantWithin(const TableKeys& cold, uint64_t bytes_max, uint64_t& bytes);
   bool Want(TableId table, absl::Span<const Key> cold);
+  bool AddWanted(TableId table, absl::Span<const Key> cold);
   void StartFetch();
   void Insert(FetchedRows& fetched);
 
@@ -127,6 +130,7 @@ class ColdRowLoader {
   std::atomic<bool> granted_{false};  // see LoadGate::Ticket
 
   ColdTables wanted_;    // in any order, and possibly with duplicates
+  bool is_due_ = false;  // not all of wanted_ was only gathered
   ColdTables batch_;     // the rest of the batch that is being fetched
   ColdTables fetching_;  // empty: no fetch is running
   uint64_t fetch_ = 0;   // the running fetch, or the last one

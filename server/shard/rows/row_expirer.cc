@@ -23,13 +23,6 @@ constexpr int kFetchWaitsMax = 100;
 
 }  // namespace
 
-size_t DeletionBatchRows(const TableShard& table) {
-  constexpr size_t kBatchBytes = size_t{1} << 20;
-  constexpr size_t kBatchRowsMax = 4096;
-  return std::min(kBatchRowsMax,
-                  kBatchBytes / table.layout().record_bytes() + 1);
-}
-
 struct RowExpirer::Reading {
   absl::StatusOr<StoredKeys> found;
   std::atomic<bool> done{false};  // released after `found` is written
@@ -65,6 +58,7 @@ bool RowExpirer::HoldCandidates(const ShardTables& tables) {
 void RowExpirer::Reset() {
   cold_due_.clear();
   cold_from_ = 0;
+  records_max_.reset();
   reading_ = nullptr;
   candidates_.Release();
 }
@@ -128,7 +122,10 @@ RowExpirer::Batch RowExpirer::NextCold(const ShardTables& tables, uint32_t now,
   if (table != nullptr && table->config().expire_after_seconds == 0) {
     table = nullptr;  // altered during the scan
   }
-  if (table != nullptr && reading_ == nullptr) StartReading(*table, now);
+  if (table != nullptr && reading_ == nullptr) {
+    if (!IsOutgrown(*table) && !reader_.TryTakeTurn(*table)) return {};
+    StartReading(*table, now);
+  }
   if (table != nullptr && !reading_->done.load(std::memory_order_acquire)) {
     return {};
   }
@@ -151,17 +148,33 @@ RowExpirer::Batch RowExpirer::NextCold(const ShardTables& tables, uint32_t now,
   }
   reading_ = nullptr;
   cold_from_ = next.value_or(0);
-  if (!next) cold_due_.erase(cold_due_.begin());
+  if (!next) {
+    cold_due_.erase(cold_due_.begin());
+    records_max_.reset();
+  }
   return batch;
+}
+
+// Whether the table has grown during its scan, which must then not wait for
+// turns. A margin of one batch keeps all shards from starting at once. It is
+// not granted twice in a row, or the margins would add up without bound.
+bool RowExpirer::IsOutgrown(const TableShard& table) {
+  const uint64_t records = table.rows() + table.pending_keys();
+  if (!records_max_) {
+    const bool has_margin = !std::exchange(was_outgrown_, false);
+    records_max_ = records + (has_margin ? DeletionBatchRows(table) : 0);
+  }
+  was_outgrown_ = was_outgrown_ || records > *records_max_;
+  return records > *records_max_;
 }
 
 void RowExpirer::StartReading(const TableShard& table, uint32_t now) {
   reading_ = std::make_shared<Reading>();
   const uint32_t cutoff =
       now - std::min(now, table.config().expire_after_seconds);
-  read_store_([reading = reading_, store = table.store(),
-               runs = table.stored_runs(), from = cold_from_, cutoff,
-               limit = DeletionBatchRows(table)] {
+  reader_.Read([reading = reading_, store = table.store(),
+                runs = table.stored_runs(), from = cold_from_, cutoff,
+                limit = DeletionBatchRows(table)] {
     reading->found = FindUnusedSince(*store, *runs, from, cutoff, limit);
     reading->done.store(true, std::memory_order_release);
   });

@@ -3,7 +3,6 @@
 
 #include <cstddef>
 #include <cstdint>
-#include <functional>
 #include <memory>
 #include <optional>
 #include <vector>
@@ -11,13 +10,10 @@
 #include "absl/container/flat_hash_set.h"
 #include "absl/functional/function_ref.h"
 #include "server/shard/rows/cold_row_loader.h"
+#include "server/shard/rows/paced_reader.h"
 #include "server/shard/shard_tables.h"
 
 namespace paramo {
-
-// The most keys of one delete record. Evicted rows are loaded to be deleted,
-// and later records wait for that.
-size_t DeletionBatchRows(const TableShard& table);
 
 // Scans each table with an expiry periodically, a little per call. Only the
 // resulting delete records are replicated. Threads: the shard's strand.
@@ -29,11 +25,9 @@ class RowExpirer {
   };
   using KeySet = absl::flat_hash_set<Key>;
   using InUse = absl::FunctionRef<KeySet(TableId)>;
-  using ReadStore = std::function<void(std::function<void()>)>;
 
-  // `read_store` runs its argument on a thread that may wait for the disk.
-  RowExpirer(ColdRowLoader& loader, ReadStore read_store)
-      : loader_(loader), read_store_(std::move(read_store)) {}
+  RowExpirer(ColdRowLoader& loader, PacedReader reader)
+      : loader_(loader), reader_(reader) {}
 
   // `now` is in seconds since 1970. `in_use` returns the keys of a table that
   // have an update on its way; those do not expire.
@@ -58,10 +52,11 @@ class RowExpirer {
   void FindDueTables(const ShardTables& tables, uint32_t now);
   Batch NextResident(const ShardTables& tables, uint32_t now, InUse in_use);
   Batch NextCold(const ShardTables& tables, uint32_t now, InUse in_use);
+  bool IsOutgrown(const TableShard& table);
   void StartReading(const TableShard& table, uint32_t now);
 
   ColdRowLoader& loader_;
-  const ReadStore read_store_;
+  PacedReader reader_;
   uint32_t checked_ = 0;  // `now` of the last FindDueTables
 
   std::vector<TableId> due_;  // the last one is being scanned in memory
@@ -69,7 +64,9 @@ class RowExpirer {
 
   std::vector<TableId> cold_due_;  // the first one is being scanned on disk
   Key cold_from_ = 0;
-  std::shared_ptr<Reading> reading_;  // shared with the reading thread
+  std::optional<uint64_t> records_max_;  // of that table; see IsOutgrown
+  bool was_outgrown_ = false;            // during the latest such scan
+  std::shared_ptr<Reading> reading_;     // shared with the reading thread
   RowPins candidates_;
 };
 

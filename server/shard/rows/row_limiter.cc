@@ -119,11 +119,14 @@ void RowLimiter::StartReading() {
   const std::vector<TrimId> turns =
       TurnsAfter(last_read_, /*reads_store=*/true);
   if (turns.empty()) return;
+  const RowTrim& trim = trims_.at(turns.front());
+  const bool is_urgent = absl::c_any_of(
+      turns, [&](const TrimId& id) { return trims_.at(id).IsNearlyFull(); });
+  if (!is_urgent && !reader_.TryTakeTurn(trim.table())) return;
   last_read_ = turns.front();
-  const RowTrim& trim = trims_.at(last_read_);
   reading_ = std::make_shared<Reading>();
-  read_store_([reading = reading_, store = trim.table().store(),
-               runs = trim.table().stored_runs(), query = trim.NextQuery()] {
+  reader_.Read([reading = reading_, store = trim.table().store(),
+                runs = trim.table().stored_runs(), query = trim.NextQuery()] {
     reading->found = ReadAges(*store, *runs, query);
     reading->done.store(true, std::memory_order_release);
   });

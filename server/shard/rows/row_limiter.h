@@ -19,11 +19,11 @@ namespace paramo {
 class RowLimiter {
  public:
   RowLimiter(const ShardTables& tables, uint32_t shard_count,
-             ColdRowLoader& loader, RowExpirer::ReadStore read_store)
+             ColdRowLoader& loader, PacedReader reader)
       : tables_(tables),
         shard_count_(shard_count),
         loader_(loader),
-        read_store_(std::move(read_store)) {}
+        reader_(reader) {}
 
   // Call it at a takeover, and after a table is created, altered or dropped.
   void Track(TableId id);
@@ -58,7 +58,7 @@ class RowLimiter {
   const ShardTables& tables_;
   const uint32_t shard_count_;
   ColdRowLoader& loader_;
-  const RowExpirer::ReadStore read_store_;
+  PacedReader reader_;
 
   std::map<TrimId, RowTrim> trims_;
   std::vector<TrimId> running_;  // as of Continue; ascending

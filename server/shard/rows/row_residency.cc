@@ -28,9 +28,9 @@ RowResidency::RowResidency(ReplicatedState& state, Options options)
       announced_(tables_, loader_, options_.counters),
       evictor_(options_.shard_count, options_.store, options_.memory,
                options_.counters),
-      expirer_(loader_, std::bind_front(&ShardPort::ReadStore, &options_.port)),
+      expirer_(loader_, PacedReader(options_.port, options_.clock)),
       limiter_(tables_, options_.shard_count, loader_,
-               std::bind_front(&ShardPort::ReadStore, &options_.port)) {
+               PacedReader(options_.port, options_.clock)) {
   tables_.FreeLargeTablesWith(
       std::bind_front(&ShardPort::RunInBackground, &options_.port));
 }
@@ -304,7 +304,8 @@ TickNeed RowResidency::NeedOfTicks() const {
   const bool deletes = expirer_.scanning() || limiter_.running();
   const bool busy = deletes || awaits_store_ || loader_.is_waiting() ||
                     (!evictor_.budgeted().empty() && !evictor_.settled());
-  return {.busy = busy, .hurried = busy || limiter_.has_limits()};
+  return {.busy = busy || announced_.is_gathering(),
+          .hurried = busy || limiter_.has_limits()};
 }
 
 void RowResidency::StartDeleting() {

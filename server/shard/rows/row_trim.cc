@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "server/shard/rows/row_expirer.h"
+#include "server/shard/rows/paced_reader.h"
 
 namespace paramo {
 namespace {
@@ -30,6 +30,10 @@ RowTrim::RowTrim(const TableShard& table, TableShard::Part part, uint64_t limit)
       ceiling_(LowestCeiling(std::max(limit, count()))),
       ceiling_max_(std::max(HighestCeiling(limit), count() + count() / 8)) {
   ceiling_ = std::min(ceiling_, ceiling_max_);
+}
+
+bool RowTrim::IsNearlyFull() const {
+  return count() + (LowestCeiling(limit_) - limit_) / 2 > ceiling_;
 }
 
 bool RowTrim::Continue(uint32_t now) {

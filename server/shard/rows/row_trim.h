@@ -36,6 +36,8 @@ class RowTrim {
 
   // Whether new keys must wait until records have been dropped.
   bool IsFull() const { return !stuck_ && count() > ceiling_; }
+  // Whether that may soon be so.
+  bool IsNearlyFull() const;
 
   // Begins a pass if one is due at `now`, in seconds, and returns whether one
   // is running. All keys that were returned before must have been deleted.

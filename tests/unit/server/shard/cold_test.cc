@@ -484,6 +484,65 @@ TEST_F(AnnouncedTest, RowsAreReadOnceAndNoRequestWaitsForThem) {
   EXPECT_EQ(h_.port().fetches(), fetches);
 }
 
+// Four senders have announced a row each, and those rows have been fetched.
+class SendersTest : public AnnouncedTest {
+ protected:
+  static constexpr uint64_t kSenders = 4;
+
+  SendersTest() {
+    for (uint64_t sender = 0; sender < kSenders; ++sender) Announce(sender, 0);
+    Tick(absl::Milliseconds(100));
+    before_ = h_.port().fetches();
+  }
+  Key KeyOf(uint64_t sender, uint64_t step) const {
+    return all_[step * kSenders + sender];
+  }
+  void Announce(uint64_t sender, uint64_t step) {
+    AnnounceTo(h_, {KeyOf(sender, step)}, step + 1, sender);
+  }
+  void Tick(absl::Duration later) { h_.Expire(h_.clock().Now() + later); }
+  int Fetches() { return h_.port().fetches() - before_; }
+
+  int before_ = 0;
+};
+
+TEST_F(SendersTest, TheAnnouncementsOfAStepShareOneFetch) {
+  for (int step = 1; step <= 5; ++step) {
+    for (uint64_t sender = 0; sender < kSenders; ++sender) {
+      Announce(sender, step);
+    }
+    EXPECT_EQ(Fetches(), step);
+    for (uint64_t sender = 0; sender < kSenders; ++sender) {
+      EXPECT_TRUE(InMemory(KeyOf(sender, step)));
+    }
+  }
+}
+
+TEST_F(SendersTest, ASilentSenderDelaysTheFetchByATenthOfASecond) {
+  Announce(0, 1);
+  Tick(absl::Milliseconds(99));
+  EXPECT_EQ(Fetches(), 0);
+  EXPECT_TRUE(h_.shard().NeedOfTicks().busy);
+  Tick(absl::Milliseconds(100));
+  EXPECT_TRUE(InMemory(KeyOf(0, 1)));
+}
+
+TEST_F(SendersTest, APullFetchesTheGatheredRowsAtOnce) {
+  Announce(0, 1);
+  Announce(1, 1);
+  EXPECT_THAT(h_.Row(KeyOf(0, 1)), Each(-1));
+  EXPECT_TRUE(InMemory(KeyOf(1, 1)));
+  EXPECT_EQ(Fetches(), 1);
+}
+
+TEST_F(SendersTest, ManyRowsAreFetchedAtOnce) {
+  Resize(390);
+  AnnounceTo(h_, {all_.begin() + 100, all_.begin() + 227}, 2, /*sender=*/0);
+  EXPECT_EQ(Fetches(), 0);
+  Announce(1, 1);
+  EXPECT_EQ(Fetches(), 1);
+}
+
 TEST_F(AnnouncedTest, OnlyTheSendersLaterAnnouncementReleasesRows) {
   AnnounceTo(h_, First(8));
   AnnounceTo(h_, {}, 2);

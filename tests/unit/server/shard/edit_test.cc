@@ -462,6 +462,78 @@ TEST(RowLimitTest, ARoundWithMoreKeysThanTheLimitCloses) {
   EXPECT_EQ(h.table().rows(), 15U);
 }
 
+// A shard with `rows` rows, nearly all of them evicted. One batch of 200 rows
+// of 44 B is taken to cost 200 x 6.352 us = 1.27 ms, and so takes 5.08 ms of
+// the share of one CPU.
+class PacedShard {
+ public:
+  PacedShard(CpuShare& share, size_t rows) {
+    h_.Train(KeysOf(2, rows));
+    h_.FlushSome(rows);
+    h_.port().PaceDeletions(&share);
+  }
+  EditHarness* operator->() { return &h_; }
+
+  // Returns the rows that are left after `time` and many further ticks. Expiry
+  // runs only with a date.
+  uint64_t RowsAfter(absl::Duration time, uint32_t date = 0) {
+    h_.clock().Advance(time);
+    for (int tick = 0; tick < 20; ++tick) h_.ExpireRows(date, date != 0);
+    return h_.table().rows();
+  }
+
+ private:
+  const TempDir dir_;
+  const std::unique_ptr<RowStore> store_ = *RowStore::Open(dir_.path(), {});
+  EditHarness h_{0, /*budget_rows=*/5, store_.get()};
+};
+
+TEST(DeletionPaceTest, ShardsTakeTurnsToExpireEvictedRows) {
+  CpuShare share(1);
+  PacedShard first(share, 200), second(share, 200);
+  const uint32_t later = Now() + 2 * kHour;
+  EXPECT_GE(first.RowsAfter({}, later), 195U);
+  EXPECT_GE(second.RowsAfter({}, later), 195U);
+  EXPECT_EQ(first.RowsAfter(absl::Milliseconds(6), later), 0U);
+  EXPECT_GE(second.RowsAfter(absl::Milliseconds(6), later), 195U);
+  EXPECT_EQ(second.RowsAfter(absl::Milliseconds(5), later), 0U);
+}
+
+TEST(DeletionPaceTest, ExpiryDoesNotWaitOnceTheTableHasGrownByABatch) {
+  CpuShare share(1);
+  PacedShard shard(share, 200);
+  const uint32_t later = Now() + 2 * kHour;
+  const std::vector<Key> keys = KeysOf(2, 200 + 4200);
+  ASSERT_GE(shard.RowsAfter({}, later), 195U);
+  shard->Train({keys.begin() + 200, keys.end() - 200});
+  shard->FlushSome(keys.size());
+  EXPECT_GE(shard.RowsAfter({}, later), 4000U);
+  shard->Train({keys.end() - 200, keys.end()});
+  EXPECT_LT(shard.RowsAfter({}, later), 1000U);
+}
+
+TEST(DeletionPaceTest, ARowLimitWaitsForItsTurns) {
+  CpuShare share(1);
+  PacedShard shard(share, 200);
+  shard->SetRowsPerShard(96);
+  EXPECT_EQ(shard.RowsAfter({}), 200U);
+  EXPECT_GE(shard.RowsAfter(absl::Milliseconds(6)), 195U);  // it has sampled
+  EXPECT_EQ(shard.RowsAfter(absl::Milliseconds(6)), 90U);
+}
+
+// The ceiling is 1,024 rows above the limit.
+TEST(DeletionPaceTest, ARowLimitStopsWaitingBeforeNewKeysHaveTo) {
+  CpuShare share(1);
+  PacedShard shard(share, 200);
+  shard->SetRowsPerShard(96);
+  ASSERT_EQ(shard.RowsAfter({}), 200U);
+  const std::vector<Key> keys = KeysOf(2, 800);
+  ASSERT_EQ(shard->Train({keys.begin() + 200, keys.end()})->outcome(),
+            wire::Outcome::kApplied);
+  shard->FlushSome(keys.size());
+  EXPECT_LT(shard.RowsAfter({}), 700U);
+}
+
 TEST(LrScaleTest, ARoundAveragesScalesPerRowAcrossARestart) {
   EditHarness h;
   const std::vector<Key> keys = KeysOf(2, 2);

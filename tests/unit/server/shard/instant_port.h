@@ -5,6 +5,7 @@
 #include <utility>
 #include <vector>
 
+#include "common/clock/cpu_share.h"
 #include "server/shard/shard.h"
 
 namespace paramo {
@@ -35,6 +36,11 @@ class InstantPort : public ShardPort {
     if (jobs_ == nullptr) return read();
     jobs_->push_back(std::move(read));
   }
+  absl::Duration ReserveDeletion(absl::Duration cpu_time,
+                                 absl::Duration now) override {
+    return deletion_share_ == nullptr ? absl::ZeroDuration()
+                                      : deletion_share_->Charge(cpu_time, now);
+  }
   bool WriteLog(const Record& record, Durability level) override {
     // A copy: a log does not keep the request that a push came with.
     log_.push_back({record.header, Rope::FromString(record.payload.Flatten())});
@@ -63,6 +69,7 @@ class InstantPort : public ShardPort {
   void SetShard(Shard* shard) { shard_ = shard; }
   // Background work is added to `jobs` instead of running at once.
   void DeferJobsTo(std::vector<std::function<void()>>* jobs) { jobs_ = jobs; }
+  void PaceDeletions(CpuShare* share) { deletion_share_ = share; }
   void FillDisk() { disk_full_ = true; }
   void SetShortOfLog(bool is_short) { short_of_log_ = is_short; }
   void SetCheckpointSender(std::function<void(const ReplicaId&)> send) {
@@ -113,6 +120,7 @@ class InstantPort : public ShardPort {
 
   Shard* shard_ = nullptr;
   std::vector<std::function<void()>>* jobs_ = nullptr;
+  CpuShare* deletion_share_ = nullptr;
   bool held_ = false;
   bool buffered_ = false;
   bool short_of_log_ = false;

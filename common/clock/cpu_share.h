@@ -1,4 +1,4 @@
-// Limits the processor time of a server's snapshot and copy writers.
+// Limits the processor time of one kind of background work.
 #pragma once
 
 #include <algorithm>
@@ -8,9 +8,9 @@
 
 namespace paramo {
 
-// All writers together get a quarter of the CPUs. Each thread pays for its own
-// work in turn, so a writer that waits for its store takes nothing from the
-// others. Threads: any.
+// All users together get a quarter of the CPUs. Each pays for its own work in
+// turn, so one that waits for its store takes nothing from the others.
+// Threads: any.
 class CpuShare {
  public:
   explicit CpuShare(int cpus) : time_per_cpu_time_(4.0 / cpus) {}
