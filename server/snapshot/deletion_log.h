@@ -6,8 +6,8 @@
 #include <utility>
 #include <vector>
 
+#include "common/base/sort_by_key.h"
 #include "server/snapshot/table_capture.h"
-#include "server/store/runs/sort_by_key.h"
 
 namespace paramo {
 

@@ -7,12 +7,12 @@
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/fault_point.h"
+#include "common/base/sort_by_key.h"
 #include "common/base/status.h"
 #include "common/mem/prefetch.h"
 #include "common/store/runs/record.h"
 #include "common/store/runs/run_writer.h"
 #include "server/store/row_store.h"
-#include "server/store/runs/sort_by_key.h"
 
 namespace paramo {
 namespace {

@@ -6,11 +6,11 @@
 
 #include "absl/algorithm/container.h"
 #include "common/base/check.h"
+#include "common/base/sort_by_key.h"
 #include "common/base/status.h"
 #include "common/store/runs/record.h"
 #include "common/store/runs/run_reader.h"
 #include "server/store/row_store.h"
-#include "server/store/runs/sort_by_key.h"
 
 namespace paramo {
 namespace {

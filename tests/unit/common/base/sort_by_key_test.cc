@@ -1,4 +1,4 @@
-#include "server/store/runs/sort_by_key.h"
+#include "common/base/sort_by_key.h"
 
 #include <vector>
 
