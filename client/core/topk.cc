@@ -1,11 +1,13 @@
-// Table::TopK: asks each shard's primary for the best rows of one page after
-// another, and merges the answers.
+// Table::TopK: asks each server for the best rows of one page after another,
+// and merges the answers. A page covers as many shards as the server has time
+// for.
 #include "paramo/topk.h"
 
 #include <algorithm>
 #include <cmath>
 #include <map>
 #include <numeric>
+#include <span>
 #include <string>
 #include <utility>
 #include <vector>
@@ -31,15 +33,14 @@ constexpr size_t kSearchThreadsMax = 64;
 // Returns the shards of each thread. A server gets one request at a time, so
 // that a search takes one of its cores.
 std::vector<std::vector<ShardId>> GroupByServer(const ShardMap& map) {
-  std::map<uint32_t, size_t> positions;
-  std::vector<std::vector<ShardId>> groups;
+  std::map<uint32_t, std::vector<ShardId>> by_server;
   for (ShardId shard = 0; shard < map.shard_count(); ++shard) {
-    const size_t position =
-        positions.try_emplace(map.shard(shard).server, positions.size())
-            .first->second %
-        kSearchThreadsMax;
-    groups.resize(std::max(groups.size(), position + 1));
-    groups[position].push_back(shard);
+    by_server[map.shard(shard).server].push_back(shard);
+  }
+  std::vector<std::vector<ShardId>> groups(
+      std::min(by_server.size(), kSearchThreadsMax));
+  for (size_t i = 0; const auto& [server, shards] : by_server) {
+    groups[i++ % groups.size()].append_range(shards);
   }
   return groups;
 }
@@ -64,14 +65,20 @@ class TopKSearch {
   }
 
   // Stops at the first error of any thread.
-  void SearchShards(const std::vector<ShardId>& shards);
+  void SearchShards(std::vector<ShardId> shards);
   Result<TopKRows> Finish();
 
  private:
-  void SetFilter(v1::TopKRequest& request) const;
+  ShardId ShardOfKey(Key key) const {
+    return ShardOf(first_request_.table(), key, core_.shard_count());
+  }
+  void DropShardsWithoutCandidates(std::vector<ShardId>& shards) const;
+  void SetShards(std::span<const ShardId> shards,
+                 v1::TopKRequest& request) const;
   bool StartPage(v1::TopKRequest& request);
   Status FetchPage(const v1::TopKRequest& request, v1::TopKReply& reply) const;
-  Status Merge(const v1::TopKReply& reply) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  Status Merge(const v1::TopKRequest& request, const v1::TopKReply& reply)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   Status Failure(const absl::Status& status) const {
     return client::FromAbsl(status, "topk", table_.name());
   }
@@ -87,41 +94,50 @@ class TopKSearch {
   Status status_ ABSL_GUARDED_BY(mu_);
 };
 
-void TopKSearch::SearchShards(const std::vector<ShardId>& shards) {
+void TopKSearch::SearchShards(std::vector<ShardId> shards) {
+  DropShardsWithoutCandidates(shards);
   v1::TopKRequest request = first_request_;
-  for (const ShardId shard : shards) {
-    request.set_shard(shard);
+  for (std::span<const ShardId> left = shards; !left.empty();) {
+    SetShards(left, request);
+    if (!StartPage(request)) return;
+    v1::TopKReply reply;
+    const Status fetched = FetchPage(request, reply);
+    MutexLock lock(mu_);
+    if (status_.ok()) status_ = fetched.ok() ? Merge(request, reply) : fetched;
+    if (!status_.ok()) return;
+    left = left.subspan(reply.further_reached() + (reply.has_next() ? 0 : 1));
     request.clear_cursor();
-    SetFilter(request);
-    if (filter_.allows_only() && request.allow().keys().empty()) continue;
-    for (bool more = true; more;) {
-      if (!StartPage(request)) return;
-      v1::TopKReply reply;
-      const Status fetched = FetchPage(request, reply);
-      more = reply.has_next();
-      *request.mutable_cursor() = reply.next();
-      MutexLock lock(mu_);
-      if (status_.ok()) status_ = fetched.ok() ? Merge(reply) : fetched;
-    }
+    if (reply.has_next()) *request.mutable_cursor() = reply.next();
   }
 }
 
-// Gives `request` the filter's keys that belong to its shard.
-void TopKSearch::SetFilter(v1::TopKRequest& request) const {
-  auto& keys = filter_.allows_only() ? *request.mutable_allow()->mutable_keys()
-                                     : *request.mutable_exclude();
-  keys.Clear();
-  const uint32_t shards = core_.view().map()->shard_count();
-  for (const Key key : filter_.keys()) {
-    if (ShardOf(request.table(), key, shards) == request.shard()) keys.Add(key);
-  }
+void TopKSearch::DropShardsWithoutCandidates(
+    std::vector<ShardId>& shards) const {
+  if (!filter_.allows_only()) return;
+  std::vector<bool> has_keys(core_.shard_count());
+  for (const Key key : filter_.keys()) has_keys[ShardOfKey(key)] = true;
+  std::erase_if(shards, [&](ShardId shard) { return !has_keys[shard]; });
+}
+
+// Gives `request` the shards, and the filter's keys that belong to them.
+void TopKSearch::SetShards(std::span<const ShardId> shards,
+                           v1::TopKRequest& request) const {
+  request.set_shard(shards.front());
+  request.mutable_further_shards()->Assign(shards.begin() + 1, shards.end());
+  std::vector<bool> is_named(core_.shard_count());
+  for (const ShardId shard : shards) is_named[shard] = true;
+  const auto choose = [&](std::span<const Key> keys, auto& chosen) {
+    chosen.Clear();
+    for (const Key key : keys) {
+      if (is_named[ShardOfKey(key)]) chosen.Add(key);
+    }
+  };
+  choose(filter_.keys(), filter_.allows_only()
+                             ? *request.mutable_allow()->mutable_keys()
+                             : *request.mutable_exclude());
   request.clear_exclude_each();
   for (const std::vector<uint64_t>& excluded : options_.exclude_each) {
-    v1::TopKRequest::Keys& own = *request.add_exclude_each();
-    for (const Key key : excluded) {
-      if (ShardOf(request.table(), key, shards) != request.shard()) continue;
-      own.add_keys(key);
-    }
+    choose(excluded, *request.add_exclude_each()->mutable_keys());
   }
 }
 
@@ -151,12 +167,15 @@ Status TopKSearch::FetchPage(const v1::TopKRequest& request,
       });
 }
 
-Status TopKSearch::Merge(const v1::TopKReply& reply) {
+Status TopKSearch::Merge(const v1::TopKRequest& request,
+                         const v1::TopKReply& reply) {
   const uint64_t total = std::accumulate(reply.counts().begin(),
                                          reply.counts().end(), uint64_t{0});
   if (std::cmp_not_equal(reply.counts_size(), best_.size()) ||
       std::cmp_not_equal(reply.keys_size(), total) ||
       std::cmp_not_equal(reply.scores_size(), total) ||
+      std::cmp_greater(reply.further_reached(),
+                       request.further_shards_size()) ||
       std::ranges::any_of(reply.scores(),
                           [](float score) { return std::isnan(score); })) {
     return Failure(absl::DataLossError("a server's answer is malformed"));

@@ -13,6 +13,7 @@
 #include "common/ranking/queries.h"
 #include "common/ranking/scorer.h"
 #include "common/ranking/search_filter.h"
+#include "common/routing/routing.h"
 #include "paramo/v1/search.pb.h"
 #include "server/service/blocking_method.h"
 #include "server/service/run_on.h"
@@ -78,36 +79,6 @@ absl::Status CheckRequest(const v1::TopKRequest& request, uint32_t dim) {
   return absl::InvalidArgumentError("floors must hold one number per query");
 }
 
-void ScoreBatch(const ValueScan::Batch& batch, const SearchFilter& filter,
-                Scorer& scorer, absl::Span<BestRows> best) {
-  scorer.Score(batch.keys, batch.values, best, [&](size_t query, Key key) {
-    return filter.Passes(query, key);
-  });
-}
-
-// Scores the allowed rows by key. Returns false if the search needs a scan.
-absl::StatusOr<bool> ScoreAllowed(Shard& shard, const v1::TopKRequest& request,
-                                  const SearchFilter& filter, Scorer& scorer,
-                                  absl::Span<BestRows> best) {
-  absl::Span<const Key> keys = filter.keys();
-  bool in_memory = filter.allows_only() && !request.has_cursor() &&
-                   keys.size() * request.queries_size() <= kLookupWorkMax;
-  ValueScan::Batch batch;
-  const auto take = [&](const TableShard& table) {
-    const size_t fitting = kBatchBytes / (table.config().dim * sizeof(float));
-    const auto some =
-        keys.subspan(0, std::clamp<size_t>(fitting, 1, kBatchKeys));
-    in_memory = ValueScan::TakeKeys(table, some, batch);
-    keys.remove_prefix(some.size());
-    return absl::OkStatus();
-  };
-  while (in_memory && !keys.empty()) {
-    PARAMO_RETURN_IF_ERROR(WithTable(shard, request.table(), take));
-    ScoreBatch(batch, filter, scorer, best);
-  }
-  return in_memory;
-}
-
 std::vector<BestRows> EmptyResults(const v1::TopKRequest& request,
                                    uint32_t dim) {
   std::vector<BestRows> best;
@@ -118,11 +89,11 @@ std::vector<BestRows> EmptyResults(const v1::TopKRequest& request,
   return best;
 }
 
-ValueScan::Position PositionOf(const v1::TopKCursor& cursor, uint64_t source) {
-  if (cursor.source() != source) return {};
-  return {.slots_left = cursor.slots_left(),
-          .reads_store = cursor.reads_store(),
-          .next_key = cursor.next_key()};
+ValueScan::Position PositionOf(const v1::TopKCursor* cursor, uint64_t source) {
+  if (cursor == nullptr || cursor->source() != source) return {};
+  return {.slots_left = cursor->slots_left(),
+          .reads_store = cursor->reads_store(),
+          .next_key = cursor->next_key()};
 }
 
 // For one query, testing a row costs less than copying it.
@@ -142,8 +113,84 @@ void FillCursor(const ValueScan::Position& position, uint64_t source,
   cursor.set_next_key(position.next_key);
 }
 
-void FillRows(std::vector<BestRows>& best, v1::TopKReply& reply) {
-  for (BestRows& of_query : best) {
+// Ranks the rows of one request, shard by shard. Threads: one.
+class SearchPage {
+ public:
+  // `request` has passed CheckRequest. It and `filter` must outlive the page.
+  SearchPage(const v1::TopKRequest& request, const SearchFilter& filter,
+             uint32_t dim, uint32_t shard_count, uint64_t nonce);
+
+  // Scores the shard's rows from `from` on, until they or the time run out.
+  // Sets the reply's `next` in the latter case.
+  absl::Status Search(Shard& shard, const v1::TopKCursor* from,
+                      v1::TopKReply& reply);
+  bool has_time() const { return std::chrono::steady_clock::now() < end_; }
+  void FillRows(v1::TopKReply& reply);
+
+ private:
+  absl::StatusOr<bool> ScoreAllowed(Shard& shard);
+  void ScoreBatch();
+
+  const v1::TopKRequest& request_;
+  const SearchFilter& filter_;
+  const uint64_t nonce_;
+  const std::chrono::steady_clock::time_point end_ =
+      std::chrono::steady_clock::now() + kPageTime;
+  std::vector<std::vector<Key>> allowed_;  // by shard; empty without `allow`
+  Scorer scorer_;
+  std::vector<BestRows> best_;
+  ValueScan::Batch batch_;
+};
+
+SearchPage::SearchPage(const v1::TopKRequest& request,
+                       const SearchFilter& filter, uint32_t dim,
+                       uint32_t shard_count, uint64_t nonce)
+    : request_(request),
+      filter_(filter),
+      nonce_(nonce),
+      scorer_(request.queries(), dim,
+              request.similarity() == v1::TopKRequest::COSINE
+                  ? Similarity::kCosine
+                  : Similarity::kDot),
+      best_(EmptyResults(request, dim)) {
+  if (!filter.allows_only()) return;
+  allowed_.resize(shard_count);
+  for (const Key key : filter.keys()) {
+    allowed_[ShardOf(request.table(), key, shard_count)].push_back(key);
+  }
+}
+
+absl::Status SearchPage::Search(Shard& shard, const v1::TopKCursor* from,
+                                v1::TopKReply& reply) {
+  if (filter_.allows_only() && from == nullptr) {
+    PARAMO_ASSIGN_OR_RETURN(const bool is_complete, ScoreAllowed(shard));
+    if (is_complete) return absl::OkStatus();
+  }
+  uint64_t source = 0;
+  const auto open = [&](const TableShard&) {
+    source = SourceOf(shard, nonce_);
+    return absl::OkStatus();
+  };
+  PARAMO_RETURN_IF_ERROR(WithTable(shard, request_.table(), open));
+  ValueScan scan(kBatchBytes, PositionOf(from, source),
+                 ScreenFor(scorer_, best_));
+  const auto take = [&](const TableShard& table) {
+    return SourceOf(shard, nonce_) == source ? scan.Take(table, batch_)
+                                             : NotServed(shard.id());
+  };
+  // The first batch from the store is empty, so a page takes at least two.
+  for (int batches = 0; !scan.done() && (batches < 2 || has_time());
+       ++batches) {
+    PARAMO_RETURN_IF_ERROR(Annotate(scan.Prepare(), "reading evicted rows"));
+    PARAMO_RETURN_IF_ERROR(WithTable(shard, request_.table(), take));
+    ScoreBatch();
+  }
+  if (!scan.done()) FillCursor(scan.position(), source, *reply.mutable_next());
+  return absl::OkStatus();
+}
+
+void SearchPage::FillRows(v1::TopKReply& reply) {
+  for (BestRows& of_query : best_) {
     const absl::Span<const ScoredRow> rows = of_query.Sorted();
     reply.add_counts(rows.size());
     for (const ScoredRow& row : rows) {
@@ -153,24 +200,50 @@ void FillRows(std::vector<BestRows>& best, v1::TopKReply& reply) {
   }
 }
 
+// Scores the allowed rows by key. Returns false if the shard needs a scan.
+absl::StatusOr<bool> SearchPage::ScoreAllowed(Shard& shard) {
+  absl::Span<const Key> keys = allowed_[shard.id()];
+  bool in_memory = keys.size() * request_.queries_size() <= kLookupWorkMax;
+  const auto take = [&](const TableShard& table) {
+    const size_t fitting = kBatchBytes / (table.config().dim * sizeof(float));
+    const auto some =
+        keys.subspan(0, std::clamp<size_t>(fitting, 1, kBatchKeys));
+    in_memory = ValueScan::TakeKeys(table, some, batch_);
+    keys.remove_prefix(some.size());
+    return absl::OkStatus();
+  };
+  while (in_memory && !keys.empty()) {
+    PARAMO_RETURN_IF_ERROR(WithTable(shard, request_.table(), take));
+    ScoreBatch();
+  }
+  return in_memory;
+}
+
+void SearchPage::ScoreBatch() {
+  scorer_.Score(
+      batch_.keys, batch_.values, absl::MakeSpan(best_),
+      [&](size_t query, Key key) { return filter_.Passes(query, key); });
+}
+
 }  // namespace
 
 SearchService::SearchService(MetricsRegistry& metrics, Shards shards)
     : shards_(std::move(shards)),
       nonce_(absl::Uniform<uint64_t>(absl::BitGen())),
-      denials_(metrics) {}
+      denials_(metrics),
+      pages_(metrics.AddCounter("paramo_search_pages_total",
+                                "Requests for a page of a top-k search.")) {}
 
 absl::Status SearchService::TopK(const v1::TopKRequest& request,
                                  v1::TopKReply& reply,
                                  const tls::Identity& caller) {
+  pages_.Add(1);
   const std::vector<Shard*> shards = shards_();
   if (request.shard() >= shards.size()) return NotServed(request.shard());
   Shard& shard = *shards[request.shard()];
   uint32_t dim = 0;
-  uint64_t source = 0;
   const auto open = [&](const TableShard& table) {
     dim = table.config().dim;
-    source = SourceOf(shard, nonce_);
     return caller.CheckName(table.config().name);
   };
   PARAMO_RETURN_IF_ERROR(
@@ -182,35 +255,18 @@ absl::Status SearchService::TopK(const v1::TopKRequest& request,
   reply.set_filtered(true);
   reply.set_excluded_each(true);
 
-  const bool cosine = request.similarity() == v1::TopKRequest::COSINE;
-  Scorer scorer(request.queries(), dim,
-                cosine ? Similarity::kCosine : Similarity::kDot);
-  std::vector<BestRows> best = EmptyResults(request, dim);
-  PARAMO_ASSIGN_OR_RETURN(
-      const bool is_complete,
-      ScoreAllowed(shard, request, filter, scorer, absl::MakeSpan(best)));
-  if (is_complete) {
-    FillRows(best, reply);
-    return absl::OkStatus();
+  SearchPage page(request, filter, dim, shards.size(), nonce_);
+  PARAMO_RETURN_IF_ERROR(page.Search(
+      shard, request.has_cursor() ? &request.cursor() : nullptr, reply));
+  for (const ShardId id : request.further_shards()) {
+    // The client gets a shard's error when it begins a page there.
+    if (reply.has_next() || !page.has_time() || id >= shards.size() ||
+        !page.Search(*shards[id], nullptr, reply).ok()) {
+      break;
+    }
+    reply.set_further_reached(reply.further_reached() + 1);
   }
-  ValueScan scan(kBatchBytes, PositionOf(request.cursor(), source),
-                 ScreenFor(scorer, best));
-  ValueScan::Batch batch;
-  const auto take = [&](const TableShard& table) {
-    return SourceOf(shard, nonce_) == source ? scan.Take(table, batch)
-                                             : NotServed(shard.id());
-  };
-  const auto end = std::chrono::steady_clock::now() + kPageTime;
-  // The first batch from the store is empty, so a page takes at least two.
-  for (int batches = 0;
-       !scan.done() && (batches < 2 || std::chrono::steady_clock::now() < end);
-       ++batches) {
-    PARAMO_RETURN_IF_ERROR(Annotate(scan.Prepare(), "reading evicted rows"));
-    PARAMO_RETURN_IF_ERROR(WithTable(shard, request.table(), take));
-    ScoreBatch(batch, filter, scorer, absl::MakeSpan(best));
-  }
-  FillRows(best, reply);
-  if (!scan.done()) FillCursor(scan.position(), source, *reply.mutable_next());
+  page.FillRows(reply);
   return absl::OkStatus();
 }
 

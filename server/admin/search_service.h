@@ -41,6 +41,7 @@ class SearchService {
   const Shards shards_;
   const uint64_t nonce_;  // tells this process's cursors from others
   tls::DenialLog denials_;
+  Counter& pages_;
   LiveCalls running_;
 };
 

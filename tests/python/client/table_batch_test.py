@@ -260,6 +260,34 @@ def test_the_prefix_applies_to_every_table_of_a_batch(nodes, admin):
     assert names(admin, "ads.") | names(admin, "feed.") == {"feed.old"}
 
 
+def test_a_search_ends_before_a_shard_that_is_not_served(nodes, admin, name):
+    table = admin.table(name, dim=1)
+    keys = admin._core.key_per_shard(table._core)
+    table.assign(keys, np.ones((len(keys), 1), np.float32))
+    request = {"table": table._core.info["id"], "queries": [1], "k": 9}
+    with nodes.channel("admin", "server-1") as connection:
+
+        def search(shard, *further):
+            return call(
+                connection,
+                "Search/TopK",
+                shard=shard,
+                further_shards=further,
+                **request,
+            )
+
+        own = []
+        for shard in range(len(keys)):
+            with contextlib.suppress(grpc.RpcError):
+                assert list(search(shard).keys) == [keys[shard]]
+                own.append(shard)
+        other = min(set(range(len(keys))) - set(own))
+        for bad in other, 2**32 - 1:
+            reply = search(own[0], bad, own[1])
+            assert reply.further_reached == 0
+            assert list(reply.keys) == [keys[own[0]]]
+
+
 def test_the_audit_log_has_every_table_of_a_batch(nodes, admin, name):
     admin.dense(name, {str(i): np.zeros(1) for i in range(40)})
     admin._core.drop_tables(list(names(admin, f"{name}.")))

@@ -132,8 +132,35 @@ def test_many_searches_at_once_wait_for_their_turn(table):
         assert_same(result, right)
 
 
+def test_a_search_sends_one_request_to_each_server(tmp_path):
+    def count_requests(kept, options):
+        def total():
+            return sum(servers.metric(name, "paramo_search_pages_total")
+                       for name in servers.servers)
+
+        before = total()
+        result = table.topk(queries, 20, **options)
+        assert_same(result, expected(keys[kept], values[kept], queries, 20))
+        return total() - before
+
+    with StorageCluster(tmp_path, servers=2, shards=64) as servers:
+        servers.start()
+        with paramo.connect(servers.address) as cluster:
+            table = cluster.table("t", dim=4)
+            keys, values = fill(table, 2000)
+            queries = small_integers(1, 2, 4)
+            for options, kept, requests in (
+                    ({}, slice(None), 2),
+                    ({"allow": keys[::2]}, slice(0, None, 2), 2),
+                    ({"exclude": [keys[::2]] * 2}, slice(1, None, 2), 2),
+                    ({"allow": keys[:1]}, slice(1), 1)):
+                # A busy machine can make a page run out of time.
+                assert requests == min(count_requests(kept, options)
+                                       for _ in range(5))
+
+
 def test_evicted_rows_are_ranked_through_a_failover(tmp_path):
-    with StorageCluster(tmp_path, servers=2, shards=2, failure_timeout=FAILOVER,
+    with StorageCluster(tmp_path, servers=2, shards=4, failure_timeout=FAILOVER,
                         flags=["--flush-interval=100ms"]) as servers:
         servers.start()
         with (paramo.connect(servers.address, deadline=120) as cluster,
@@ -144,7 +171,7 @@ def test_evicted_rows_are_ranked_through_a_failover(tmp_path):
             wait_until(lambda: all(
                 servers.metric(name, "paramo_rows_evicted_total") > 10_000
                 for name in servers.servers), period=0.1)
-            # So many queries take several pages for each shard.
+            # So many queries take several pages for each server.
             queries = np.tile(small_integers(1, 16, 64), (256, 1))
             right = [np.tile(part, (256, 1)) for part in expected(
                 keys[100:], values[100:], queries[:16], 20)]
