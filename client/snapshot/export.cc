@@ -8,6 +8,7 @@
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
 #include "common/base/resources.h"
+#include "common/base/sort_by_key.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "common/routing/storage_formats.h"
@@ -56,9 +57,27 @@ absl::StatusOr<Index> BuildIndex(SnapshotReader& reader,
   return index;
 }
 
-// Calls `visit` for the rows of `index`, in the order of their ordinals.
+// A record that holds the exported value of its key.
+struct ExportedRecord {
+  uint64_t ordinal = 0;
+  uint64_t key = 0;
+};
+
+// Returns the rows of `index` in the order of their ordinals.
+std::vector<ExportedRecord> ListRecords(const Index& index) {
+  std::vector<ExportedRecord> records;
+  records.reserve(index.size());
+  for (const auto& [key, version] : index) {
+    if (version.ordinal != 0) records.push_back({version.ordinal, key});
+  }
+  SortByKey(absl::MakeSpan(records),
+            [](const ExportedRecord& record) { return record.ordinal; });
+  return records;
+}
+
+// Calls `visit` for the `records`, which ListRecords has returned.
 absl::Status VisitRows(SnapshotReader& reader, const v1::ManifestTable& table,
-                       const Index& index,
+                       absl::Span<const ExportedRecord> records,
                        absl::FunctionRef<absl::Status(const char*)> visit) {
   std::vector<Chunk> chunks = AllChunks(table);
   std::erase_if(chunks, [](const Chunk& chunk) {
@@ -68,23 +87,12 @@ absl::Status VisitRows(SnapshotReader& reader, const v1::ManifestTable& table,
   uint64_t ordinal = 0;
   return reader.Read(chunks, [&](const char* record) {
     ++ordinal;
-    const auto found = index.find(RecordHeader::Of(record).key);
-    return found != index.end() && found->second.ordinal == ordinal
-               ? visit(record)
-               : absl::OkStatus();
+    if (records.empty() || records.front().ordinal != ordinal) {
+      return absl::OkStatus();
+    }
+    records.remove_prefix(1);
+    return visit(record);
   });
-}
-
-// Returns the keys of the rows in the order of VisitRows.
-std::vector<uint64_t> RowKeys(const Index& index) {
-  std::vector<std::pair<uint64_t, uint64_t>> rows;
-  for (const auto& [key, version] : index) {
-    if (version.ordinal != 0) rows.emplace_back(version.ordinal, key);
-  }
-  std::sort(rows.begin(), rows.end());
-  std::vector<uint64_t> keys(rows.size());
-  for (size_t i = 0; i < rows.size(); ++i) keys[i] = rows[i].second;
-  return keys;
 }
 
 // Whether the layers that `table` adds to `base` are exactly its changes. With
@@ -129,7 +137,9 @@ absl::StatusOr<ExportedRows> WriteSparse(SnapshotReader& reader,
                                          const ExportOrigin& origin,
                                          const ExportOptions& options) {
   const size_t dim = table.spec().dim();
-  const std::vector<uint64_t> keys = RowKeys(index);
+  const std::vector<ExportedRecord> records = ListRecords(index);
+  std::vector<uint64_t> keys(records.size());
+  std::ranges::transform(records, keys.begin(), &ExportedRecord::key);
   TensorLayout layout = {{{"keys", keys}}, "values", {keys.size(), dim}};
   layout.storage = StorageFormatName(table.spec().storage());
   layout.metadata = origin.ToMetadata();
@@ -142,7 +152,7 @@ absl::StatusOr<ExportedRows> WriteSparse(SnapshotReader& reader,
     layout.key_arrays.push_back({"deleted", deleted});
   }
   const auto produce = [&](FloatSink sink) {
-    return VisitRows(reader, table, index, [&](const char* record) {
+    return VisitRows(reader, table, records, [&](const char* record) {
       return sink(ValuesOf(record, dim));
     });
   };
@@ -159,8 +169,9 @@ absl::StatusOr<ExportedRows> WriteDense(SnapshotReader& reader,
   const TensorLayout layout = {{}, "value", {shape.begin(), shape.end()}};
   const uint64_t elements = Elements(layout.shape);
   const uint64_t blocks = (elements + spec.dim() - 1) / spec.dim();
+  const std::vector<ExportedRecord> records = ListRecords(index);
   // Only the servers can compute initial values.
-  if (RowKeys(index).size() < blocks &&
+  if (records.size() < blocks &&
       spec.initializer().kind() != v1::Initializer::ZEROS) {
     return absl::FailedPreconditionError(absl::StrCat(
         "tensor ", spec.name(),
@@ -179,7 +190,7 @@ absl::StatusOr<ExportedRows> WriteDense(SnapshotReader& reader,
     }
     return absl::OkStatus();
   };
-  PARAMO_RETURN_IF_ERROR(VisitRows(reader, table, index, place));
+  PARAMO_RETURN_IF_ERROR(VisitRows(reader, table, records, place));
   values.resize(elements);
   PARAMO_RETURN_IF_ERROR(WriteTensorFile(
       file, layout, [&](FloatSink sink) { return sink(values); }));

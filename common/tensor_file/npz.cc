@@ -1,7 +1,7 @@
 #include "common/tensor_file/npz.h"
 
+#include <isa-l/crc.h>
 #include <unistd.h>
-#include <zlib.h>
 
 #include <cerrno>
 #include <utility>
@@ -118,9 +118,7 @@ std::string EndOfArchive(uint64_t entries, uint64_t start, uint64_t bytes,
 }
 
 uint32_t Crc32(uint32_t crc, const void* data, size_t bytes) {
-  if (bytes == 0) return crc;  // zlib begins anew where `data` is null
-  return static_cast<uint32_t>(
-      ::crc32_z(crc, static_cast<const Bytef*>(data), bytes));
+  return ::crc32_gzip_refl(crc, static_cast<const uint8_t*>(data), bytes);
 }
 
 }  // namespace

@@ -9,6 +9,7 @@
 #include "absl/strings/str_cat.h"
 #include "client/cli/commands/import_ids.h"
 #include "client/cli/commands/import_order.h"
+#include "common/base/sort_by_key.h"
 #include "common/base/status.h"
 #include "common/config/value.h"
 #include "common/tensor_file/tensor_file.h"
@@ -122,7 +123,7 @@ absl::StatusOr<std::vector<uint64_t>> ReadKeys(const TensorFile& file,
 }
 
 absl::Status CheckDistinct(std::vector<uint64_t> keys) {
-  std::sort(keys.begin(), keys.end());
+  SortByKey(absl::MakeSpan(keys), [](Key key) { return key; });
   const auto repeated = std::adjacent_find(keys.begin(), keys.end());
   if (repeated == keys.end()) return absl::OkStatus();
   return absl::InvalidArgumentError(

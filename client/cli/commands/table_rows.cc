@@ -6,6 +6,7 @@
 #include "absl/strings/str_cat.h"
 #include "client/core/control/tried.h"
 #include "client/core/key_lister.h"
+#include "common/base/sort_by_key.h"
 #include "common/base/status.h"
 #include "paramo/cluster.h"
 
@@ -54,7 +55,7 @@ absl::StatusOr<std::vector<uint64_t>> ListKeys(Cluster& cluster,
       {.action = "list keys", .deadline = absl::ToChronoMilliseconds(timeout)});
   std::vector<uint64_t> keys;
   while (!lister.done()) PARAMO_RETURN_IF_ERROR(FromClient(lister.Next(keys)));
-  std::sort(keys.begin(), keys.end());
+  SortDistinct(keys);
   return keys;
 }
 
