@@ -152,26 +152,37 @@ RowScanner::RowScanner(std::shared_ptr<const client::TableHandle> handle,
 }
 
 Result<bool> RowScanner::Next(RowBatch& batch) {
-  if (Status bad = client::CheckMayBlock(); !bad.ok()) return bad;
-  if (Status bad = handle_->core->CheckOpen(); !bad.ok()) return bad;
   const Table table = client::Core::MakeTable(handle_);
-  while (next_ < listed_.size() || !lister_->done()) {
-    // One read serves many small shards.
-    if (listed_.size() - next_ < options_.batch_rows && !lister_->done()) {
-      if (const Status listed = ListMoreKeys(); !listed.ok()) return listed;
-      continue;
-    }
-    const auto keys =
-        absl::MakeSpan(listed_).subspan(next_, options_.batch_rows);
-    batch.keys.assign(keys.begin(), keys.end());
+  for (std::vector<uint64_t> keys;;) {
+    if (const Status listed = PeekKeys(keys); !listed.ok()) return listed;
+    if (keys.empty()) return false;
+    batch.keys.swap(keys);
     const Status read = Fetch({table, batch.keys, {}}, options_.with_slots,
                               options_.deadline, batch);
     if (!read.ok()) return read;
-    next_ += keys.size();
+    next_ += batch.keys.size();
     DropMissing(batch);
     if (!batch.keys.empty()) return true;
   }
-  return false;
+}
+
+Result<bool> RowScanner::NextKeys(std::vector<uint64_t>& keys) {
+  if (const Status listed = PeekKeys(keys); !listed.ok()) return listed;
+  next_ += keys.size();
+  return !keys.empty();
+}
+
+// Replaces `keys` with those of the next batch, which are none at the end.
+Status RowScanner::PeekKeys(std::vector<uint64_t>& keys) {
+  if (Status bad = client::CheckMayBlock(); !bad.ok()) return bad;
+  if (Status bad = handle_->core->CheckOpen(); !bad.ok()) return bad;
+  // One batch serves many small shards.
+  while (listed_.size() - next_ < options_.batch_rows && !lister_->done()) {
+    if (Status listed = ListMoreKeys(); !listed.ok()) return listed;
+  }
+  keys.assign_range(
+      absl::MakeSpan(listed_).subspan(next_, options_.batch_rows));
+  return {};
 }
 
 Status RowScanner::ListMoreKeys() {

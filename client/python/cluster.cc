@@ -266,6 +266,20 @@ py::cpp_function Scan(const Handle& handle, const Table& table, bool with_slots,
   };
 }
 
+// Returns a function that yields the keys of the next batch, or None.
+py::cpp_function ScanKeys(const Handle& handle, const Table& table) {
+  // Shared with a call that goes on after Ctrl-C.
+  auto scanner = std::make_shared<RowScanner>(table.Scan());
+  auto keys = std::make_shared<std::vector<uint64_t>>();
+  return [handle, scanner, keys]() -> py::object {
+    const auto next = [scanner, keys](Cluster&) {
+      return scanner->NextKeys(*keys);
+    };
+    if (!ValueOrRaise(Ask(handle, next))) return py::none();
+    return BytesOf(*keys);
+  };
+}
+
 // Returns the number of columns, the keys and the scores.
 py::tuple TopK(const Handle& handle, const Table& table, py::handle queries,
                size_t k, bool cosine, int64_t deadline_ms, py::handle allow,
@@ -351,6 +365,7 @@ void BindCluster(py::module_& module) {
            })
       .def("list_tables", &ListTables)
       .def("scan", &Scan)
+      .def("scan_keys", &ScanKeys)
       .def("topk", &TopK)
       .def("key_per_shard", &KeyPerShard)
       .def("flush", &Flush)

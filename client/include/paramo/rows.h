@@ -75,10 +75,14 @@ class RowScanner {
   // Errors: as Table::Pull; calling Next again retries the same batch
   Result<bool> Next(RowBatch& batch);
 
+  // As Next, but skips reading the rows. Some may have been deleted meanwhile.
+  Result<bool> NextKeys(std::vector<uint64_t>& keys);
+
  private:
   friend class Table;
   RowScanner(std::shared_ptr<const client::TableHandle> handle,
              const ScanOptions& options);
+  Status PeekKeys(std::vector<uint64_t>& keys);
   Status ListMoreKeys();
 
   std::shared_ptr<const client::TableHandle> handle_;  // shared with the Table

@@ -78,6 +78,22 @@ TEST_F(ClientTest, ScanAndAssignCopyRowsWithTheirState) {
             Code::kInvalidArgument);
 }
 
+TEST_F(ClientTest, AScanOfKeysReadsNoRows) {
+  const Table table = Make("listed", 1);
+  const std::vector<uint64_t> keys = {1, 4, 7, 9, 12};
+  ASSERT_TRUE(table.Assign(keys, std::vector<float>(keys.size())).ok());
+  const uint64_t pulls = cluster_->stats().pulls;
+  RowScanner scanner = table.Scan({.batch_rows = 2});
+  std::vector<uint64_t> listed;
+  for (std::vector<uint64_t> batch; *scanner.NextKeys(batch);) {
+    EXPECT_LE(batch.size(), 2u);
+    listed.append_range(batch);
+  }
+  std::ranges::sort(listed);
+  EXPECT_EQ(listed, keys);
+  EXPECT_EQ(cluster_->stats().pulls, pulls);
+}
+
 TEST_F(ClientTest, ATensorIsAssignedWithStatePerBlock) {
   TableSpec spec = Sgd("assigned-tensor", 2);
   spec.shape = {3};
