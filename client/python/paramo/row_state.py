@@ -77,8 +77,8 @@ class StateLayout:
         packed: State = {"slots": np.empty(0, np.float32),
                          "counters": np.empty(0, np.uint32)}
         if any(name in state for name in self._widths):
-            packed["slots"] = np.hstack(
-                [self._slot(state, name) for name in self._widths])
+            slots = [self._slot(state, name) for name in self._widths]
+            packed["slots"] = np.hstack(slots) if slots[1:] else slots[0]
         if any(name in state for name in _COUNTERS):
             self._require(state, "step")
             packed["counters"] = np.column_stack(

@@ -188,11 +188,7 @@ class Table:
     def read(self, keys: Any, *, deadline: float | None = None) -> RowBatch:
         """As `pull`, but exact and with the optimizer state. A key that was
         never updated has its initial value and a "count" of 0."""
-        part, values = self._pull_part(keys, None)
-        layout = StateLayout(self._core.info, len(values))
-        packed = layout.buffers()
-        self._cluster._pull([(*part, packed)], deadline)
-        return RowBatch(part[1], values, layout.unpack(packed))
+        return self._read(keys, True, deadline)
 
     def scan(self, *, state: bool = False, batch_rows: int | None = None,
              deadline: float | None = None) -> Iterator[RowBatch]:
@@ -296,6 +292,23 @@ class Table:
         if self._cluster._has_joined():
             self.pull(self._cluster._core.key_per_shard(self._core),
                       deadline=deadline)
+
+    def _read(self, keys: Any, with_slots: bool,
+              deadline: float | None = None) -> RowBatch:
+        """As `read`. Without the slots, the state has only the counters."""
+        part, values = self._pull_part(keys, None)
+        info = self._core.info | ({} if with_slots else {"slots": {}})
+        layout = StateLayout(info, len(values))
+        packed = layout.buffers()
+        self._cluster._pull([(*part, packed)], deadline)
+        return RowBatch(part[1], values, layout.unpack(packed))
+
+    def _scan_keys(self) -> Iterator[Keys]:
+        """Yields the keys of the batches of `scan`, and reads no row."""
+        fetch = self._cluster._core.scan_keys(self._core)
+        self._await_steps(None)
+        while (raw := fetch()) is not None:
+            yield np.frombuffer(raw, np.uint64)
 
     def _fetch_versions(self) -> _core.RowVersions:
         """Returns the states of all shards. It waits as a pull does."""

@@ -237,7 +237,7 @@ class TwoTables(nn.Module):
 @pytest.fixture
 def gaps(monkeypatch):
     """Returns a context that lists whether a model has a mark before each of
-    a connection's writes and after each dropped mark, which is what a kill at
+    a connection's writes and around each drop of marks, which is what a kill at
     those moments would leave."""
 
     @contextlib.contextmanager
@@ -248,6 +248,7 @@ def gaps(monkeypatch):
             return real_edit(parts, deadline)
 
         def drop(link, names):
+            seen.append(bool(marks(cluster, name)))
             real_drop(link, names)
             seen.append(bool(marks(cluster, name)))
 

@@ -210,3 +210,5 @@ class VersionTable:
             "to save the model, attach it with snapshot=(version.snapshot, "
             "version.snapshot_url); or look the rows up by id",
         )
+
+    _scan_keys = scan

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 from typing import Any
 
 import torch
@@ -11,14 +10,14 @@ from torch import Tensor
 from paramo.errors import ParamoError
 from paramo.internal import Link
 from paramo.rules import Constant, Zeros
-from paramo.table import RowLimits, Table
+from paramo.table import RowLimits
 from paramo.torch import callers
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table import (
     loaded_rows,
     row_ages,
-    row_order,
     snapshots,
+    stored_rows,
     unsaved,
 )
 from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Load
@@ -33,9 +32,9 @@ ENTRIES = ("weight", "keys", "values", "seed", "init", "snapshot", ORDER_HINT)
 _INLINE_BYTES_MAX = 1 << 30
 
 
-def fits_inline(size: int) -> bool:
-    """Whether a state dict can hold so many bytes of rows."""
-    return size <= _INLINE_BYTES_MAX
+def inline_rows_max(rows: Rows) -> int:
+    """Returns how many rows of the table a state dict can hold."""
+    return _INLINE_BYTES_MAX // (4 * rows.dim)
 
 
 def too_large(rows: Rows, part: str) -> unsaved.Unsaved:
@@ -49,9 +48,10 @@ def too_large(rows: Rows, part: str) -> unsaved.Unsaved:
 
 
 def dense_keys(rows: Rows, keys: Tensor) -> Tensor | None:
-    """Returns all of PyTorch's indices, if they cover `keys` and are few."""
-    if rows.count and fits_inline(rows.count * rows.dim * 4):
-        if ((keys >= 0) & (keys < rows.count)).all():
+    """Returns all of PyTorch's indices, if they are few and cover `keys`, [n],
+    which ascend."""
+    if rows.count and rows.count <= inline_rows_max(rows):
+        if not len(keys) or (keys[0] >= 0 and keys[-1] < rows.count):
             return torch.arange(rows.count, device="cpu")
     return None
 
@@ -78,14 +78,15 @@ def save_rows(rows: Rows, metadata: dict[str, Any]) -> dict[str, Any]:
         if shared and rows in shared.stores:
             return {"snapshot": shared.reference(rows)}
         return {"snapshot": snapshots.take(rows, Part.VALUES).encode()}
-    stored = None if _exceeds_inline(rows) else rows.stored(_INLINE_BYTES_MAX)
-    if stored is None:
+    if (keys := rows.stored_keys(inline_rows_max(rows))) is None:
         return {"weight": too_large(rows, "rows").like(rows.gradient.handle)}
-    keys, values = stored
     if loaded_rows.limits_of(rows).max_rows:
         metadata["stored_keys"] = row_ages.newest_first(rows.source(), keys)
     if (ids := dense_keys(rows, keys)) is not None:
-        return {"weight": _fill(rows, ids, keys, values)}
+        return {"weight": _read_weight(rows, ids)}
+    stored = rows.stored(keys)
+    assert stored is not None
+    keys, values = stored
     seed = torch.tensor(rows.seed % 2**63, device="cpu")
     entries = {"keys": keys, "values": values, "seed": seed}
     if rows.spec.is_bounded:  # `attach` gets a module that lacks the option
@@ -241,7 +242,7 @@ def replace_rows(
         return rows.stage((keys, values))
 
     def differs() -> bool:
-        return not _has_rows(rows.source(), keys, values)
+        return not stored_rows.has_exactly(rows.source(), keys, values)
 
     def write() -> None:
         with rows.write_check.loading(rows.name) as mark:
@@ -264,26 +265,11 @@ def inline_rows(entries: dict[str, Any]) -> tuple[Tensor, Tensor]:
     return entries.get("keys", torch.arange(len(values), device="cpu")), values
 
 
-def _exceeds_inline(rows: Rows) -> bool:
-    """Counts the stored rows of a large table without holding 1 GiB of them."""
-    if rows.table is None or fits_inline((rows.count or 0) * rows.dim * 4):
-        return False
-    sizes = itertools.accumulate(x.values.nbytes for x in rows.table.scan())
-    return not all(map(fits_inline, sizes))
-
-
-def _fill(rows: Rows, ids: Tensor, keys: Tensor, values: Tensor) -> Tensor:
-    """Returns the rows of all `ids`, given the result of `Rows.stored`."""
-    # A state dict must not share the staged rows, or mix two served versions.
-    if rows.local.staged is not None or rows.is_served:
+def _read_weight(rows: Rows, ids: Tensor) -> Tensor:
+    """Reads in batches, unless these could mix two served versions."""
+    if rows.is_served:
         return rows.pull(ids)
-    if len(keys) == len(ids):
-        return values
-    is_missing = torch.ones_like(ids, dtype=torch.bool).index_fill(0, keys, 0)
-    parts = [values.numpy(), rows.pull(missing := ids[is_missing]).numpy()]
-    places = torch.cat([keys, missing]).numpy()
-    weight = row_order.scatter(parts, places, (len(ids), rows.dim))
-    return torch.from_numpy(weight)
+    return rows.overlay(ids, stored_rows.read_values(rows.source(), ids)[0])
 
 
 def _load_inline(
@@ -342,18 +328,6 @@ def _check_limit(rows: Rows, count: int) -> None:
         )
 
 
-def _has_rows(table: Table, keys: Tensor, values: Tensor) -> bool:
-    """Whether the table stores exactly these rows, which are sorted by key."""
-    count = 0
-    for batch in table.scan():
-        count += len(batch.keys)
-        at, is_found = row_order.find(keys, batch.keys)
-        stored = torch.from_numpy(batch.values)
-        if not (is_found.all() and values.index_select(0, at).equal(stored)):
-            return False
-    return count == len(keys)
-
-
 def _assign_all(
     rows: Rows,
     keys: Tensor,
@@ -367,11 +341,10 @@ def _assign_all(
     keeps_moments = _keeps_later_moments(rows)
 
     def delete_others() -> None:
-        for batch in table.scan():
-            others = batch.keys[~row_order.find(keys, batch.keys)[1].numpy()]
-            if keeps_moments and len(others):
+        for others in stored_rows.list_others(table, keys):
+            if keeps_moments:
                 loaded_rows.reset_values(table, others)
-            elif len(others):
+            else:
                 table.delete(others)
 
     mark.begin()

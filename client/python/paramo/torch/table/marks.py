@@ -180,7 +180,8 @@ class WriteCheck:
         completed = self._completed_by(seed)
         self._finished = earlier | completed
         if completed and not (whole and whole.hold(self)):
-            self.drop_finished()
+            Link(self.cluster).drop_tables(self.finished_marks())
+            self.note_dropped()
 
     def note_team_load(self, seed: int = LOAD_SEED) -> None:
         """Allows steps after a load that a peer may have written for the team.
@@ -192,11 +193,14 @@ class WriteCheck:
     def allow_steps(self) -> None:
         self._ignore(self._finished)
 
-    def drop_finished(self) -> None:
-        if self._finished:
-            Link(self.cluster).drop_tables(map(mark_name, self._finished))
-            self.allow_steps()
-            self._finished = set()
+    def finished_marks(self) -> list[str]:
+        """Returns the names of the marks that are held for written tables."""
+        return [mark_name(table) for table in self._finished]
+
+    def note_dropped(self) -> None:
+        """Follows the drop of the `finished_marks`."""
+        self.allow_steps()
+        self._finished = set()
 
     def _completed_by(self, seed: int) -> set[str]:
         marked = self._marked.items()

@@ -12,6 +12,7 @@ from typing import Any
 
 from torch import Tensor, nn
 
+from paramo.internal import Link
 from paramo.torch import callers
 from paramo.torch.registry import registry
 from paramo.torch.table.state_check import check_state
@@ -154,5 +155,9 @@ class ModelLoad:
                     later = functools.partial(self._drop_marks, loaded)
                     pipeline.dense.after_upload.append(later)
                     return
-        for check in self._held:
-            check.drop_finished()
+        for cluster in {x.cluster for x in self._held}:
+            own = [x for x in self._held if x.cluster is cluster]
+            if names := {name for x in own for name in x.finished_marks()}:
+                Link(cluster).drop_tables(names)
+            for check in own:
+                check.note_dropped()

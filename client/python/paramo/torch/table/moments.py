@@ -16,8 +16,8 @@ from paramo.torch.table import (
     checkpoint,
     loaded_rows,
     row_ages,
-    row_order,
     snapshots,
+    stored_rows,
     templates,
     translate,
     unsaved,
@@ -161,6 +161,8 @@ def _unpacked(state: dict[str, Any]) -> dict[str, Any]:
 def _is_same(own: Mapping[str, Any] | None, state: Mapping[str, Any]) -> bool:
     if own is None or own.keys() != state.keys():
         return False
+    if "keys" in state:  # release 0.10.0 saves them shard by shard
+        state = _sorted_by_key(state)
     pairs = ([torch.as_tensor(x[k]).cpu() for x in (own, state)] for k in own)
     return all(
         (a.dtype, a.layout) == (b.dtype, b.layout) and a.equal(b)
@@ -168,44 +170,43 @@ def _is_same(own: Mapping[str, Any] | None, state: Mapping[str, Any]) -> bool:
     )
 
 
+def _sorted_by_key(state: Mapping[str, Any]) -> Mapping[str, Any]:
+    keys = torch.as_tensor(state["keys"]).cpu().flatten()
+    if (keys[:-1] < keys[1:]).all():
+        return state
+    order = keys.argsort()
+    return {name: torch.as_tensor(x).cpu()[order] for name, x in state.items()}
+
+
 def _read(rows: Rows) -> dict[str, Tensor] | None:
     """Returns the moments in PyTorch's format if that format loses nothing, or
     else the slots and steps by key. Returns None if the rows exceed 1 GiB."""
     table = rows.source()
-    batches = []
-    size = 0
-    for batch in table.scan(state=True) if table.slots else ():
-        keys = batch.keys.view("int64")
-        steps = batch.state["step"]
-        batches.append(
-            {"keys": keys, **batch.state, "step": steps.astype("int64")}
-        )
-        size += batch.values.nbytes
-        if not checkpoint.fits_inline(size):
+    state: dict[str, Tensor] = {}
+    if table.slots:
+        keys = stored_rows.list_keys(table, checkpoint.inline_rows_max(rows))
+        if keys is None:
             return None
-    state = _join(rows, batches) if batches else {}
+        state = _as_state(rows, stored_rows.read_moments(table, keys))
     pusher = rows.pusher
     return pusher.step_count.saved(state) if pusher.has_sparse_adam else state
 
 
-def _join(rows: Rows, batches: list[dict[str, Any]]) -> dict[str, Tensor]:
-    def joined(name: str) -> Tensor:
-        return torch.from_numpy(np.concatenate([x[name] for x in batches]))
-
+def _as_state(rows: Rows, moments: dict[str, Any]) -> dict[str, Tensor]:
+    """Converts the result of `stored_rows.read_moments`."""
     table = rows.source()
-    keys = joined("keys")
-    steps = joined("step")
-    ids = checkpoint.dense_keys(rows, keys)
+    if not len(keys := moments["keys"]):
+        return {}
+    ids = checkpoint.dense_keys(rows, torch.from_numpy(keys))
     # Adam counts steps per row, which PyTorch's format cannot hold.
-    if ids is None or rows.pusher.has_own_rule or steps.any():
-        slots = {name: joined(name) for name in table.slots}
-        return {"keys": keys, "step": steps, **slots}
-    dense = {"step": steps.numpy()}
-    for name, width in table.slots.items():  # zero for a missing row
-        parts = [x[name] for x in batches]
-        dense[name] = row_order.scatter(parts, keys.numpy(), (len(ids), width))
+    if ids is None or rows.pusher.has_own_rule or moments["step"].any():
+        return {name: torch.from_numpy(x) for name, x in moments.items()}
+    for name, width in table.slots.items() if len(keys) < len(ids) else ():
+        stored = moments[name]
+        moments[name] = np.zeros((len(ids), width), np.float32)
+        moments[name][keys] = stored
     shape = torch.Size([len(ids), rows.dim])
-    return translate.to_torch(table.rule, table.rule_params, dense, shape)
+    return translate.to_torch(table.rule, table.rule_params, moments, shape)
 
 
 def _write(rows: Rows, state: dict[str, Any]) -> None:
@@ -231,14 +232,16 @@ def _write(rows: Rows, state: dict[str, Any]) -> None:
         ids, slots = loaded_rows.choose_moments(rows, ids, slots)
     if table._limits().max_rows:
         slots = row_ages.kept_counters(table, ids) | slots
-    table.assign(translate.key_array(ids), rows.pull(ids).numpy(), slots)
+    values = rows.overlay(ids, stored_rows.read_values(table, ids)[0])
+    table.assign(translate.key_array(ids), values.numpy(), slots)
 
 
 def _zero(table: Table, skipped: Tensor) -> None:
     """Clears the moments of all rows but the `skipped`, [n], ascending."""
     keeps_ages = table._limits().max_rows > 0
-    for keys, values, old in table.scan(state=keeps_ages):
-        chosen = ~row_order.find(skipped, keys)[1].numpy()
+    for others in stored_rows.list_others(table, skipped):
+        keys, values, old = table._read(others, with_slots=keeps_ages)
+        chosen = old["count"] > 0
         state: dict[str, Any] = {}
         if keeps_ages:  # an assign makes a row the newest of its second
             chosen &= loaded_rows.has_moments(table, old) | (old["step"] > 0)

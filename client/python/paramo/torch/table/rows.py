@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import itertools
+import math
 import weakref
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
@@ -19,7 +20,7 @@ from paramo.rules import Initializer, Rule
 from paramo.table import Table
 from paramo.table_batch import Edits, have_rows
 from paramo.torch.messages import invalid, table_replaced, warn, warn_resumed
-from paramo.torch.table import row_order, translate, upload
+from paramo.torch.table import stored_rows, translate, upload
 from paramo.torch.table.checks import RowChecks
 from paramo.torch.table.gradient import RowGradient, Sparse
 from paramo.torch.table.kept_rows import KeptRows
@@ -342,17 +343,16 @@ class Rows:
                         name: x.to_dense()[keys] if getattr(x, "ndim", 0) else x
                         for name, x in moments.items()
                     }
-                write = upload.complete if has_rows else edits.assign
-                write(
-                    table,
-                    key_array(keys),
-                    array(values),
-                    None
-                    if has_moments
-                    else translate.from_torch(
+                state = None
+                if not has_moments:
+                    state = translate.from_torch(
                         table.rule, moments or {}, values.shape
-                    ),
-                )
+                    )
+                arrays = key_array(keys), array(values)
+                if has_rows:
+                    upload.complete(table, *arrays, state)
+                else:
+                    edits.assign(table, *arrays, upload.unless_zero(state))
             yield
         except BaseException:
             self.local.staged = staged
@@ -410,20 +410,22 @@ class Rows:
         self.local.overlay(self._backing.table, keys, rows)
         return rows
 
-    def stored(self, bytes_max: float = float("inf")) -> Sparse | None:
-        """Returns all stored rows by key, or None if they exceed the limit."""
-        table = self.source()
-        if self.local.pending:
-            table = self.local.pending.table()
-        elif self.local.staged is not None:
+    def stored_keys(self, count_max: float = math.inf) -> Tensor | None:
+        """Returns the keys of `stored`, or None if a table has too many."""
+        table = self._holder()
+        if table is None:
+            return self.local.staged and self.local.staged[0]
+        return stored_rows.list_keys(table, count_max)
+
+    def stored(self, keys: Tensor | None = None) -> Sparse | None:
+        """Returns all stored rows by key. `keys` is from `stored_keys`."""
+        if (table := self._holder()) is None:
             return self.local.staged
-        batches = []
-        for batch in table.scan():
-            bytes_max -= batch.values.nbytes
-            if bytes_max < 0:
-                return None
-            batches.append(batch)
-        keys, values = row_order.sort(batches, self.dim)
+        keys = self.stored_keys() if keys is None else keys
+        assert keys is not None
+        values, is_stored = stored_rows.read_values(table, keys)
+        if not is_stored.all():  # deleted since the listing
+            keys, values = keys[is_stored], values[is_stored]
         return keys, self.overlay(keys, values)
 
     def stage(self, loaded: Sparse | SavedTable) -> None:
@@ -479,6 +481,13 @@ class Rows:
             if zeroes_padding and (padding := self.local.padding):
                 self.local.padding = padding[0], torch.zeros_like(padding[1])
                 self.local.keep_only_padding()
+
+    def _holder(self) -> Table | None:
+        """Returns the table of the stored rows, or None if they are staged."""
+        table = self.source()
+        if self.local.pending:
+            return self.local.pending.table()
+        return table if self.local.staged is None else None
 
     def _unbind(self, source: Table | None = None) -> None:
         self._back(Staged(source))

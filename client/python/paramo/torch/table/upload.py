@@ -6,6 +6,8 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import numpy as np
+
 from paramo.cluster import Cluster
 from paramo.table import Table
 from paramo.table_batch import Edits
@@ -73,6 +75,11 @@ def upload(cluster: Cluster, opened: Sequence[Opened], marks: Marks) -> None:
                 edits.send()
         for rows in resumed:
             rows.write_check.note(marks, rows.name)
+
+
+def unless_zero(state: Moments) -> Moments:
+    """Returns the state to assign to new rows, which start with zeros."""
+    return state if state and any(map(np.any, state.values())) else None
 
 
 def complete(
