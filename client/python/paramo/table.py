@@ -310,12 +310,15 @@ class Table:
         while (raw := fetch()) is not None:
             yield np.frombuffer(raw, np.uint64)
 
-    def _fetch_versions(self) -> _core.RowVersions:
-        """Returns the states of all shards. It waits as a pull does."""
-        keys = self._cluster._core.key_per_shard(self._core)
-        part, _ = self._pull_part(np.array(keys, np.uint64), None)
-        versions = _core.RowVersions()
-        self._cluster._pull([(*part, {"versions": versions})], None)
+    def _fetch_versions(self) -> list[_core.RowVersions]:
+        """Returns the state of each shard. It waits as a pull does."""
+        keys = np.array(self._cluster._core.key_per_shard(self._core),
+                        np.uint64)
+        rows = np.empty((len(keys), 1, self.dim), np.float32)
+        versions = [_core.RowVersions() for _ in keys]
+        self._cluster._pull(
+            [(self._core, key, row, {"versions": own})
+             for key, row, own in zip(keys[:, None], rows, versions)], None)
         return versions
 
     def _pull_part(self, keys: Any, out: Any) -> tuple[tuple[Any, Keys, Rows],

@@ -96,6 +96,20 @@ def test_further_products_fetch_only_a_row_of_each_shard(
     assert after["bytes_received"] - before["bytes_received"] < BYTES / 4
 
 
+def test_a_write_to_one_shard_makes_a_product_pull_only_that_shard(
+    cluster: paramo.Cluster, name: str
+) -> None:
+    # A run with a job has no heartbeat, which would change further shards.
+    with open_shop(cluster, name, sync=paramo.Async()) as shop:
+        other = cluster.table(f"{name}-other", DIM)
+        expected = score(shop.model)
+        other.push([7], ONES)
+        before = shop.client.stats["bytes_received"]
+        assert (USERS @ shop.model.goods.weight.T).equal(expected)
+        received = shop.client.stats["bytes_received"] - before
+        assert round(received / BYTES * cluster.shards) == 1
+
+
 def test_a_product_of_few_rows_takes_one_pull(shop: Shop) -> None:
     score(shop.model)
     before = shop.client.stats["pulls"]
