@@ -12,6 +12,8 @@ from paramo.torch.private import POST_HOOKS, PRE_HOOKS
 from paramo.torch.step.table_set import TableSet
 from paramo.torch.table.rows import by_handle
 
+_RESULT = "_paramo_result"  # of a step whose post-hooks are running
+
 
 def link(wrapper: Any, tables: TableSet) -> None:
     """Installs hooks on `wrapper.optimizer`, and shares its step hooks.
@@ -58,20 +60,22 @@ def with_hooks(step: Callable[..., Any]) -> Callable[..., Any]:
     The servers cannot undo a step, so the run defers the error of a post-hook.
     """
 
+    @Optimizer.profile_hook_step
+    def record(wrapper: Any, *args: Any, **kwargs: Any) -> Any:
+        result = vars(wrapper)[_RESULT] = step(wrapper, *args, **kwargs)
+        return result
+
     @functools.wraps(step)
     def hooked(wrapper: Any, *args: Any, **kwargs: Any) -> Any:
-        results = []
-
-        def record(*args: Any, **kwargs: Any) -> Any:
-            results.append(step(*args, **kwargs))
-            return results[0]
-
+        own = vars(wrapper)
         try:
-            return Optimizer.profile_hook_step(record)(wrapper, *args, **kwargs)
+            return record(wrapper, *args, **kwargs)
         except Exception as error:
-            if not (results and wrapper._paramo_run.defer_hook_error(error)):
-                raise
-            return results[0]
+            if _RESULT in own and wrapper._paramo_run.defer_hook_error(error):
+                return own[_RESULT]
+            raise
+        finally:
+            own.pop(_RESULT, None)
 
     return hooked
 

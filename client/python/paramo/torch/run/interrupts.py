@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+# The functions of `signal` wrap these, and take ten times as long, because they
+# try to convert each handler into an enum.
+import _signal  # type: ignore[import-not-found]
 import contextlib
 import signal
 import threading
@@ -17,7 +20,7 @@ _protections = 0  # of the main thread, which alone handles signals
 
 
 def is_main_thread() -> bool:
-    return threading.current_thread() is threading.main_thread()
+    return threading.get_ident() == threading.main_thread().ident
 
 
 def is_protected() -> bool:
@@ -54,10 +57,10 @@ class DeferredInterrupt(forks.Handler):
 
     def __enter__(self) -> None:
         self._alarm: Alarm | None = None
-        self.previous = is_main_thread() and signal.getsignal(signal.SIGINT)
+        self.previous = is_main_thread() and _signal.getsignal(signal.SIGINT)
         self._is_ending = False
         if callable(self.previous):
-            signal.signal(signal.SIGINT, self._handle)
+            _signal.signal(signal.SIGINT, self._handle)
 
     def __exit__(self, *_: Any) -> None:
         if not callable(self.previous):
@@ -66,7 +69,7 @@ class DeferredInterrupt(forks.Handler):
         if alarm := self._alarm:
             alarm.cancel()
             alarm.join()
-        signal.signal(signal.SIGINT, self.previous)
+        _signal.signal(signal.SIGINT, self.previous)
         if self._alarm:
             self._alarm.cancel()
             self.previous(signal.SIGINT, None)

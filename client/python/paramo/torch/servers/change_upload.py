@@ -58,8 +58,9 @@ class ChangeUpload:
 
     def after_upload_of_step(self) -> None:
         dense = self._dense
-        self._last_step.note_uploaded(x.parameter for x in dense.uploaded)
-        usual = (x.tensor for x in self._last_step.usual)
+        if dense.uploaded:
+            self._last_step.note_uploaded(x.parameter for x in dense.uploaded)
+        usual = [x.tensor for x in self._last_step.usual]
         dense.usual = set(filter(None, map(dense.remotes.get, usual)))
         self._forget()
 

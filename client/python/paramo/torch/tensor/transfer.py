@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import operator
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -16,6 +17,8 @@ from torch import Tensor
 from paramo.torch import private
 
 CPU = torch.device("cpu")
+_IS_CPU = operator.attrgetter("is_cpu")
+_UNORDERED = contextlib.nullcontext()
 
 
 def host_buffer(
@@ -119,11 +122,15 @@ def side_stream(device: torch.device, purpose: str) -> Iterator[Any]:
         yield stream
 
 
-@contextlib.contextmanager
-def between(streams: Iterable[Any]) -> Iterator[None]:
+def between(streams: set[Any]) -> contextlib.AbstractContextManager[None]:
     """Orders the block's work after all that is queued on these streams, and
-    before their later work. The host does not wait."""
-    pairs = [(x, current_stream(x.device)) for x in set(streams) - {None}]
+    before their later work. The host does not wait. None stands for the CPU."""
+    return _between(own) if (own := streams - {None}) else _UNORDERED
+
+
+@contextlib.contextmanager
+def _between(streams: Iterable[Any]) -> Iterator[None]:
+    pairs = [(x, current_stream(x.device)) for x in streams]
     pairs = [(other, own) for other, own in pairs if other != own]
     for other, own in pairs:
         own.wait_stream(other)
@@ -159,6 +166,8 @@ def _stream(device: torch.device, purpose: str) -> Any:
 
 
 def _by_device(tensors: Sequence[Tensor]) -> dict[torch.device, list[int]]:
+    if False not in map(_IS_CPU, tensors):
+        return {}
     devices = [x.device for x in tensors]
     return {
         device: [i for i, own in enumerate(devices) if own == device]
