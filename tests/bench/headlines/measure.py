@@ -49,7 +49,7 @@ def run_script(command: str) -> Trials:
 def measure_recommender() -> Trials:
     (summary,) = run_script(
         "recommender_bench.py --rounds 5 --steps 300 "
-        "torchrec prefetch stale replicated-prefetch"
+        "torchrec prefetch stale replicated-prefetch model"
     )
     return [
         {"system": system, "examples_per_second": rate}
@@ -96,12 +96,12 @@ def measure_failover() -> Trials:
 BENCHMARKS: dict[str, Callable[[], Trials]] = {
     "evicted": partial(
         run_script,
-        "evicted_bench.py --rounds 3 resident 768 512 512-direct rocksdb",
+        "evicted_bench.py --rounds 3 resident 512-direct 512 rocksdb-direct",
     ),
     "servers": partial(
         run_script,
         "servers_bench.py --rounds 3 "
-        "tensorflow paddle worker worker+replicas torch",
+        "tensorflow paddle worker worker+replicas torch model",
     ),
     "recommender": measure_recommender,
     "worker": partial(

@@ -7,6 +7,7 @@ lines of the function NAME.
 """
 
 import re
+import statistics
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -52,9 +53,9 @@ def list_comparisons(results: Results) -> list[tuple[str, str, Figure]]:
             "torch",
         )
     )
-    torchrec, recommender, replicated_recommender = (
+    torchrec, recommender, stale, replicated_recommender = (
         case("recommender", system).examples_per_second
-        for system in ("torchrec", "prefetch", "replicated-prefetch")
+        for system in ("torchrec", "prefetch", "stale", "replicated-prefetch")
     )
     vw, logistic = (case("worker", x).seconds for x in ("vw", "logistic+bsp"))
     to_paddle, to_tensorflow = (
@@ -62,6 +63,8 @@ def list_comparisons(results: Results) -> list[tuple[str, str, Figure]]:
         for system in ("PaddlePaddle", "TensorFlow")
     )
     to_torchrec = link("TorchRec", "a-recommender-beside-torchrec")
+    to_resident = link("All rows in memory", "tables-beyond-memory")
+    direct = case("evicted", "512-direct")
     return [
         ("DeepFM in `paramo-worker`", to_paddle, paddle / single),
         ("DeepFM in `paramo-worker`", to_tensorflow, tensorflow / single),
@@ -78,14 +81,24 @@ def list_comparisons(results: Results) -> list[tuple[str, str, Figure]]:
         ),
         ("The recommender above", to_torchrec, recommender / torchrec),
         (
+            "The recommender above, with `staleness=1`",
+            to_torchrec,
+            stale / torchrec,
+        ),
+        (
             "The recommender above, two replicas",
             to_torchrec,
             replicated_recommender / torchrec,
         ),
         (
-            "2.7 GB of rows in 512 MiB of memory, without a page cache",
-            link("All rows in memory", "tables-beyond-memory"),
-            case("evicted", "512-direct").speed_ratio,
+            "2.7 GB of rows in 512 MiB of memory, with a model of 100 ms",
+            to_resident,
+            direct.slow_speed_ratio,
+        ),
+        (
+            "2.7 GB of rows in 512 MiB of memory, without dense layers",
+            to_resident,
+            direct.speed_ratio,
         ),
     ]
 
@@ -94,7 +107,9 @@ def headlines(results: Results) -> Lines:
     case = results.case
 
     yield head("Training", "Compared with", "Paramo is")
-    for training, peer, speed in list_comparisons(results):
+    comparisons = list_comparisons(results)
+    comparisons.sort(key=lambda x: -statistics.median(x[2].values))
+    for training, peer, speed in comparisons:
         yield row(training, peer, f"{speed:#.2g} times as fast")
     yield ""
 
@@ -128,31 +143,30 @@ def evicted(results: Results) -> Lines:
         "`--memory-limit`",
         "Step, ms",
         "Speed over all rows in memory",
+        "The same with a model of 100 ms",
         "Server's CPU, ms",
         "Misses per step",
         "CPU per miss, µs",
-        "Rows' share of the limit",
     )
-    own = results.case("evicted", "resident")
-    step, cpu = f"{own.step_ms:.0fr}", f"{own.server_cpu_ms:.0fr}"
-    yield row("All rows in memory", step, "", cpu, "0", "", "")
     for name, title in {
-        "768": "768MiB",
-        "512": "512MiB",
-        "512-direct": "512MiB, `--direct-reads`",
+        "512-direct": "512MiB, with direct reads",
+        "512": "512MiB, with the files in the page cache",
     }.items():
         own = results.case("evicted", name)
         yield row(
             title,
             f"{own.step_ms:.0fr}",
             f"{own.speed_ratio:.2fr}",
+            f"{own.slow_speed_ratio:.2fr}",
             f"{own.server_cpu_ms:.0fr}",
             f"{own.misses:,.0f}",
             f"{own.miss_cpu_us:.1fr}",
-            f"{own.rows_share_of_limit:.0%}",
         )
-    miss = f"{results.case('evicted', 'rocksdb').miss_cpu_us:.1fr}"
-    yield row("Plain RocksDB, from the page cache", "", "", "", "", miss, "")
+    own = results.case("evicted", "resident")
+    step, cpu = f"{own.step_ms:.0fr}", f"{own.server_cpu_ms:.0fr}"
+    yield row("All rows in memory", step, "", "", cpu, "0", "")
+    miss = f"{results.case('evicted', 'rocksdb-direct').miss_cpu_us:.1fr}"
+    yield row("Plain RocksDB, with direct reads", "", "", "", "", "", miss)
 
 
 def servers(results: Results) -> Lines:
@@ -171,15 +185,17 @@ def servers(results: Results) -> Lines:
         "worker": "`paramo-worker`, one server",
         "worker+replicas": "`paramo-worker`, two replicas",
         "torch": "Paramo from PyTorch, one server",
+        "model": "The PyTorch model alone, without a table",
     }.items():
         own = results.case("servers", name)
+        has_rows = name != "model"
         yield row(
             title,
             f"{own.train_wall:.1fr}",
             "" if name == "tensorflow" else f"{own.train_wall / base:.2fr}",
             f"{own.train_worker_cpu:.1fr}",
-            f"{own.train_servers_cpu:.1fr}",
-            f"{own.auc:.3f}",
+            f"{own.train_servers_cpu:.1fr}" if has_rows else "",
+            f"{own.auc:.3f}" if has_rows else "",
         )
 
 
@@ -191,6 +207,7 @@ def recommender(results: Results) -> Lines:
         "prefetch": "Paramo, one server, exact `prefetch`",
         "stale": "One server, `prefetch(staleness=1)`",
         "replicated-prefetch": "Two replicas, exact `prefetch`",
+        "model": "The MLP alone, without tables",
     }.items():
         rate = results.case("recommender", name).examples_per_second
         yield row(title, f"{rate:,.0f}", f"{rate / base:.2fr}")

@@ -7,12 +7,16 @@ with --direct-reads. `rocksdb` and `rocksdb-direct` measure a miss in plain
 RocksDB, and need `ninja -C build/release rocksdb_misses`. `CASE@DIRECTORY` uses
 the programs of another build. The cases take turns in each round.
 
+With a limit, --warm-up steps first bring the merges to their steady state. A
+trial then times --steps, and a third as many with a model that takes 100 ms.
+
 Prints a JSON line for each trial, and then the medians with their ranges.
 Ratios are to the first case. The data takes 9 GB under $TMPDIR, which must be
 on a disk.
 """
 
 import argparse
+import functools
 import json
 import os
 import subprocess
@@ -32,6 +36,9 @@ sys.path.append(str(Path(__file__).parents[2] / "python"))
 from support.storage_cluster import StorageCluster
 
 Figures = dict[str, float]
+
+MODEL_SECONDS = 0.1
+SHORT_WARM_UP = 40  # steps, if no merges need to settle
 
 METRICS = (
     "rows_fetched_total",
@@ -91,6 +98,7 @@ def measure_paramo(
     limit = 2 * table_bytes if size == "resident" else int(size) << 20
     flags = [f"--memory-limit={limit}", *["--direct-reads"] * bool(mode)]
     steps = args.steps // PARTS * PARTS
+    slow_steps = max(steps // 3 // PARTS, 1) * PARTS
     with (
         tempfile.TemporaryDirectory() as folder,
         StorageCluster(
@@ -100,11 +108,15 @@ def measure_paramo(
         local.faults.environment = {}  # fault points cost time
         local.start()
         workload.fill(local.address)
-        marks, longest = workload.train(
-            local.address, steps, lambda: read_counters(local)
+        read = functools.partial(read_counters, local)
+        warm_up = SHORT_WARM_UP if size == "resident" else args.warm_up
+        marks, longest = workload.train(local.address, warm_up, steps, read)
+        slow, _ = workload.train(
+            local.address, SHORT_WARM_UP, slow_steps, read, MODEL_SECONDS
         )
+    slow_ms = 1e3 * (slow[-1]["wall"] - slow[0]["wall"]) / slow_steps
     figures = compute_figures(marks, workload, steps, limit)
-    return figures | {"longest_step_ms": 1e3 * longest}
+    return figures | {"longest_step_ms": 1e3 * longest, "slow_step_ms": slow_ms}
 
 
 def measure_rocksdb(case: str, workload: Workload) -> Figures:
@@ -132,6 +144,7 @@ def compare(trial: Figures, base: Figures) -> Figures:
     ratios = {
         "cpu_ratio": trial["server_cpu_ms"] / base["server_cpu_ms"],
         "speed_ratio": base["step_ms"] / trial["step_ms"],
+        "slow_speed_ratio": base["slow_step_ms"] / trial["slow_step_ms"],
     }
     if "misses" in trial and "misses" not in base:
         extra_ms = trial["server_cpu_ms"] - base["server_cpu_ms"]
@@ -144,13 +157,14 @@ def parse_arguments() -> argparse.Namespace:
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
     add = parser.add_argument
-    add("cases", nargs="*", default=["resident", "768", "512", "512-direct"])
+    add("cases", nargs="*", default=["resident", "512-direct", "512"])
     add("--rounds", type=int, default=1)
     add("--table-gb", type=float, default=2.68, help="of all tables together")
     add("--dim", type=int, default=32)
     add("--tables", type=int, default=FEATURES, choices=[1, 2, 13, 26])
     add("--exponent", type=float, default=1.0, help="of the Zipf keys")
     add("--steps", type=int, default=300)
+    add("--warm-up", type=int, default=1000)
     add("--shards", type=int, default=64)
     add("--replicas", type=int, default=1, choices=[1, 2])
     return parser.parse_args()

@@ -17,7 +17,7 @@ from zipf_stream import optimal_misses, ranks_at
 import paramo
 import paramo.torch
 
-FEATURES, BATCH, WARM_UP, PARTS = 26, 2048, 40, 6
+FEATURES, BATCH, PARTS = 26, 2048, 6
 
 Counters = dict[str, float]
 
@@ -51,13 +51,22 @@ class Workload:
                 cluster.push(dict.fromkeys(tables, (keys, gradients)))
 
     def train(
-        self, address: str, steps: int, read: Callable[[], Counters]
+        self,
+        address: str,
+        warm_up: int,
+        steps: int,
+        read: Callable[[], Counters],
+        model_seconds: float = 0.0,
     ) -> tuple[list[Counters], float]:
-        """Returns the counters around each part, and the longest step in s."""
+        """Returns the counters around each part, and the longest step in s.
+
+        Args:
+            model_seconds: a wait in each step, as for dense layers on a GPU.
+        """
         top, marks, ends = torch.ones(self.dim), [], []
         with self._open(address) as (model, optimizer):
-            batches = optimizer.prefetch(list(self._draw(WARM_UP + steps + 4)))
-            for step, batch in enumerate(batches, -WARM_UP):
+            batches = optimizer.prefetch(list(self._draw(warm_up + steps + 4)))
+            for step, batch in enumerate(batches, -warm_up):
                 if step >= 0:
                     ends.append(time.monotonic())
                     if step % (steps // PARTS) == 0:
@@ -66,6 +75,7 @@ class Workload:
                     break
                 pairs = zip(model, batch, strict=True)
                 rows = torch.cat([table(keys) for table, keys in pairs])
+                time.sleep(model_seconds)
                 (rows @ top - 1).square().mean().backward()
                 optimizer.step()
                 optimizer.zero_grad()

@@ -7,7 +7,7 @@ with Adagrad on Zipf keys, in global batches of 2,048. Every worker has one
 thread, and Paramo has the default settings of a deployed cluster: 64 shards
 and logged tables. The systems take turns in each
 round, in new processes. Prints examples per second as JSON, with the ratios to
-the first system.
+the first system. The system "model" is the MLP alone, without any table.
 """
 
 import argparse
@@ -36,7 +36,7 @@ PARAMO = {
     "replicated-prefetch": (2, 0),
     "replicated-stale": (2, 1),
 }
-SYSTEMS = ["process", "torchrec", *PARAMO]
+SYSTEMS = ["model", "process", "torchrec", *PARAMO]
 
 
 class Model(nn.Module):
@@ -66,6 +66,17 @@ class PlainTables(Tables):
         )
         for bag in self:
             nn.init.uniform_(bag.weight, -(ROWS**-0.5), ROWS**-0.5)
+
+
+class NoTables(nn.Module):
+    """Returns the same rows for all ids. The MLP computes their gradient."""
+
+    def __init__(self, batch):
+        super().__init__()
+        self.rows = torch.randn(batch, TABLES * DIM) * ROWS**-0.5
+
+    def forward(self, ids):
+        return self.rows.detach().requires_grad_()
 
 
 def zipf_ranks(rows, steps, batch):
@@ -144,7 +155,8 @@ def work(system, args):
         if system == "torchrec":
             optimizer, model = with_torchrec(args)
         else:
-            model = Model(PlainTables())
+            is_alone = system == "model"
+            model = Model(NoTables(args.batch) if is_alone else PlainTables())
             optimizer = torch.optim.Adagrad(model.parameters(), LR)
         if system in PARAMO:
             cluster = stack.enter_context(paramo.connect(args.address))
@@ -166,7 +178,7 @@ def work(system, args):
 
 
 def measure(system, args):
-    workers = 1 if system == "process" else args.workers
+    workers = 1 if system in ("model", "process") else args.workers
     with contextlib.ExitStack() as stack:
         if system in PARAMO:
             local = paramo.LocalCluster(PARAMO[system][0], shards=64)
@@ -185,7 +197,7 @@ def measure(system, args):
     if any(rank.returncode for rank in ranks):
         sys.exit(f"a worker of {system} failed")
     rate, loss = map(float, outputs[0].split()[-2:])
-    if not loss < 0.6:
+    if not (loss < 0.6 or system == "model"):
         sys.exit(f"{system} did not learn: its last loss is {loss}")
     return round(rate)
 

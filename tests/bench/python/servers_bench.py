@@ -12,6 +12,7 @@ Each system has one worker, which trains asynchronously over TCP:
     torch            Paramo from PyTorch, with one table and one server
     worker+replicas  `worker` with two servers and two replicas
     torch+replicas   `torch` with two servers and two replicas
+    model            the dense layers of `torch` in one process, without rows
 
 In a trial, `prepare` reads the data, and `train` makes one pass over it. With
 --save, `save` then writes the model with its optimizer state, and `load` reads
@@ -66,6 +67,7 @@ import loopback_network
 from servers_data import Dataset
 from servers_systems import (
     Build,
+    ModelAlone,
     Paddle,
     ParamoTorch,
     ParamoWorker,
@@ -80,7 +82,7 @@ from paramo.local import binary
 
 PEERS = {"tensorflow": TensorFlow, "paddle": Paddle}
 CLIENTS = {"worker": ParamoWorker, "torch": ParamoTorch}
-SYSTEMS = [*PEERS, *CLIENTS, *(f"{name}+replicas" for name in CLIENTS)]
+SYSTEMS = [*PEERS, *CLIENTS, *(f"{x}+replicas" for x in CLIENTS), "model"]
 OTHER_BUILD = " (other build)"
 # PaddlePaddle gives unseen keys random rows, so its scores vary a little.
 AUC_TOLERANCE = 0.002
@@ -145,8 +147,8 @@ def choose_systems(args: argparse.Namespace) -> dict[str, MakeSystem]:
         builds[OTHER_BUILD] = Build(args.compare.absolute())
     systems: dict[str, MakeSystem] = {}
     for name in args.systems:
-        if name in PEERS:
-            systems[name] = PEERS[name]
+        if name in PEERS or name == "model":
+            systems[name] = PEERS.get(name, ModelAlone)
             continue
         client, _, replicated = name.partition("+")
         for suffix, build in builds.items():
@@ -164,6 +166,8 @@ def run_trial(make_system: MakeSystem, data: Dataset, save: bool) -> Figures:
         with make_system(data) as system:
             figures = system.measure("prepare", system.prepare)
             figures |= system.measure("train", system.train)
+            if isinstance(system, ModelAlone):
+                return figures
             figures["flush_servers_cpu"] = system.finish_writing()
             figures["train_servers_cpu"] += figures["flush_servers_cpu"]
             if save:

@@ -126,6 +126,13 @@ class Paddle(System):
         self.start_trainer(node, TRAINING_ROLE="TRAINER", **variables)
 
 
+class ModelAlone(System):
+    """Has no rows, so it can neither score nor save."""
+
+    def start(self) -> None:
+        self.start_trainer([sys.executable, NODE, "model"])
+
+
 @dataclasses.dataclass
 class Build:
     programs: Path
