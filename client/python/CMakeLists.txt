@@ -10,7 +10,8 @@ pybind11_add_module(paramo_python MODULE NO_EXTRAS
   buffer.cc callbacks.cc calls.cc errors.cc gpu.cc gpu_array.cc
   handle.cc job.cc module.cc group.cc gossip.cc compression.cc
   pending_pull.cc pending_step.cc lookups.cc pooling.cc serving.cc
-  call_group.cc key_plans.cc table_call.cc)
+  call_group.cc key_plans.cc table_call.cc call_parts.cc lookahead.cc step_plan.cc
+  task_thread.cc)
 # The bindings that a training step does not use. An archive is linked after the
 # objects, so the module keeps the fully optimized copies of pybind11's inline functions.
 add_library(paramo_python_cold STATIC

@@ -1,5 +1,7 @@
 #include "client/python/buffer.h"
 
+#include <algorithm>
+#include <array>
 #include <cstring>
 #include <memory>
 #include <string>
@@ -78,30 +80,50 @@ T* CopyStrided(const Py_buffer& view, int axis, const char* from, T* to) {
 }
 
 template <typename T>
+bool IsPlainArray(const Py_buffer& view) {
+  return PyBuffer_IsContiguous(&view, 'C') != 0 &&
+         reinterpret_cast<uintptr_t>(view.buf) % alignof(T) == 0;
+}
+
+template <typename T>
 void AppendElements(const Py_buffer& view, std::vector<T>& items) {
   if (view.len == 0) return;
+  if (IsPlainArray<T>(view)) return items.append_range(SpanOf<const T>(view));
   const size_t before = items.size();
   items.resize(before + view.len / sizeof(T));
-  if (PyBuffer_IsContiguous(&view, 'C') != 0) {
-    std::memcpy(&items[before], view.buf, view.len);
+  if (view.ndim == 0) {
+    std::memcpy(&items[before], view.buf, sizeof(T));
   } else {
     CopyStrided(view, 0, static_cast<const char*>(view.buf), &items[before]);
   }
 }
 
 template <typename T>
-void AppendArray(py::handle array, const char* formats, std::vector<T>& items) {
+bool AppendArray(py::handle array, const char* formats, std::vector<T>& items,
+                 std::optional<AxisRange> range = std::nullopt) {
   Py_buffer view;
   if (PyObject_GetBuffer(array.ptr(), &view, PyBUF_RECORDS_RO) != 0) {
     throw py::error_already_set();
   }
   const std::unique_ptr<Py_buffer, void (*)(Py_buffer*)> held(&view,
                                                               PyBuffer_Release);
-  Py_buffer aligned = view;
+  Py_buffer part = view;
   // NumPy puts "=" before the type of an unaligned array.
-  if (view.format != nullptr && view.format[0] == '=') ++aligned.format;
-  CheckType(aligned, formats, sizeof(T));
-  AppendElements(view, items);
+  if (view.format != nullptr && view.format[0] == '=') ++part.format;
+  CheckType(part, formats, sizeof(T));
+  std::array<Py_ssize_t, PyBUF_MAX_NDIM> shape;
+  if (range.has_value()) {
+    const auto [axis, start, width] = *range;
+    if (axis >= view.ndim || start + width > view.shape[axis]) return false;
+    if (view.len == 0) return true;
+    std::copy_n(view.shape, view.ndim, shape.begin());
+    shape[axis] = width;
+    part.shape = shape.data();
+    part.len = view.len / view.shape[axis] * width;
+    part.buf = static_cast<char*>(view.buf) + start * view.strides[axis];
+  }
+  AppendElements(part, items);
+  return true;
 }
 
 }  // namespace
@@ -112,6 +134,11 @@ void AppendIntegers(py::handle array, std::vector<uint64_t>& items) {
 
 void AppendIntegers(py::handle array, std::vector<int64_t>& items) {
   AppendArray(array, "lq", items);
+}
+
+bool AppendIntegers(py::handle array, std::optional<AxisRange> range,
+                    std::vector<uint64_t>& items) {
+  return AppendArray(array, "lq", items, range);
 }
 
 void AppendFloats(py::handle array, std::vector<float>& items) {
@@ -141,7 +168,20 @@ std::span<const uint64_t> Borrowed::Keys(py::handle array) {
 }
 
 std::span<const float> Borrowed::Floats(py::handle array) {
-  return SpanOf<const float>(Take(array, 0, "f", sizeof(float)));
+  const Py_buffer& view = Take(array, 0, "f", sizeof(float));
+  const std::span<const float> floats = SpanOf<const float>(view);
+  if (!copies_writable_ || view.readonly != 0) return floats;
+  return copies_.emplace_back(floats.begin(), floats.end());
+}
+
+std::span<const float> Borrowed::GatherFloats(py::handle array) {
+  const Py_buffer& view = Take(array, PyBUF_STRIDES, /*formats=*/nullptr, 0);
+  if (IsPlainArray<float>(view) && (!copies_writable_ || view.readonly != 0)) {
+    CheckType(view, "f", sizeof(float));
+    return SpanOf<const float>(view);
+  }
+  AppendFloats(array, copies_.emplace_back());
+  return copies_.back();
 }
 
 std::span<float> Borrowed::WritableFloats(py::handle array) {

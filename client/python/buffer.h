@@ -5,6 +5,7 @@
 #include <pybind11/pybind11.h>
 
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <vector>
 
@@ -44,6 +45,10 @@ class Borrowed {
   std::span<const uint64_t> Keys(pybind11::handle array);
   std::span<const float> Floats(pybind11::handle array);
   std::span<float> WritableFloats(pybind11::handle array);
+  // As Floats, but copies an array that is strided or unaligned.
+  std::span<const float> GatherFloats(pybind11::handle array);
+  // From now on, those two methods copy each array that Python may write to.
+  void CopyWritableFloats() { copies_writable_ = true; }
   // A float32 matrix whose rows are contiguous, from its first element to its
   // last. `stride` gets the floats from one row to the next.
   std::span<float> WritableMatrix(pybind11::handle array, size_t& stride);
@@ -59,6 +64,7 @@ class Borrowed {
 
   std::vector<Py_buffer> views_;
   std::vector<std::vector<float>> copies_;
+  bool copies_writable_ = false;
 };
 
 // Append the elements of an int64 or float32 array with any shape and strides.
@@ -66,6 +72,17 @@ class Borrowed {
 void AppendIntegers(pybind11::handle array, std::vector<uint64_t>& items);
 void AppendIntegers(pybind11::handle array, std::vector<int64_t>& items);
 void AppendFloats(pybind11::handle array, std::vector<float>& items);
+
+struct AxisRange {
+  int axis = 0;
+  Py_ssize_t start = 0;
+  Py_ssize_t width = 0;
+};
+
+// Appends only that range of the array, if there is one. Returns false if the
+// range is not within the array.
+bool AppendIntegers(pybind11::handle array, std::optional<AxisRange> range,
+                    std::vector<uint64_t>& items);
 
 template <typename T>
 pybind11::bytearray BytesOf(std::span<const T> items) {

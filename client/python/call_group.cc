@@ -91,7 +91,8 @@ class CallGroup {
     FindMembers(for_gradients);
     for (Member& member : members_) {
       if (for_gradients && !IsWhole(member)) Replan(member);
-      plans_.Add({member.planned->table, member.planned->plan});
+      plans_.Add({member.planned->table, member.planned->plan,
+                  calls_[member.calls[0]]->key.first});
     }
   }
 

@@ -8,18 +8,13 @@
 #include <vector>
 
 #include "client/python/bind.h"
-#include "client/python/buffer.h"
+#include "client/python/call_parts.h"
 #include "client/python/callbacks.h"
 #include "client/python/errors.h"
 #include "client/python/handle.h"
-#include "client/python/key_plans.h"
-#include "client/python/lookups.h"
 #include "client/python/pending_pull.h"
-#include "client/python/pending_step.h"
 #include "client/python/wait.h"
-#include "common/base/kept_push.h"
 #include "paramo/cluster.h"
-#include "paramo/compression.h"
 #include "paramo/job.h"
 #include "paramo/key_plan.h"
 
@@ -31,75 +26,15 @@ namespace {
 using Handle = std::shared_ptr<ClusterHandle>;
 using JobHandle = ClusterHandle::JobHandle;
 
-// What a call uses until it is over: the arrays' memory, and parts of them.
-template <typename Part>
-struct Call {
-  Borrowed memory;
-  std::vector<Part> parts;
-  std::vector<std::shared_ptr<void>> buffers;  // shared with Lookups
-};
-
-// Parts are tuples, which _Part in paramo/_core.pyi describes.
 std::shared_ptr<Call<PullPart>> PullCall(const py::list& parts) {
   auto call = std::make_shared<Call<PullPart>>();
-  for (const py::handle item : parts) {
-    const auto part = py::reinterpret_borrow<py::tuple>(item);
-    if (part[1].is_none()) {
-      call->parts.emplace_back(part[0].cast<const Tensor&>(),
-                               call->memory.WritableFloats(part[2]));
-    } else if (py::isinstance<Lookups>(part[1])) {
-      call->buffers.push_back(part[1].cast<Lookups&>().AddParts(call->parts));
-    } else {
-      call->parts.emplace_back(part[0].cast<const Table&>(),
-                               call->memory.Keys(part[1]),
-                               call->memory.WritableFloats(part[2]));
-    }
-    if (part.size() < 4) continue;
-    const py::dict extra = part[3];
-    if (extra.contains("versions")) {
-      call->parts.back().Recording(extra["versions"].cast<RowVersions&>());
-      continue;
-    }
-    call->parts.back().WithState(call->memory.WritableFloats(extra["slots"]),
-                                 call->memory.Counters(extra["counters"]));
-  }
+  AddPullParts(parts, *call);
   return call;
 }
 
 std::shared_ptr<Call<PushPart>> PushCall(const py::list& parts, bool initial) {
   auto call = std::make_shared<Call<PushPart>>();
-  for (const py::handle item : parts) {
-    const auto part = py::reinterpret_borrow<py::tuple>(item);
-    if (py::isinstance<KeyPlans>(part[1])) {
-      // The parts share the plans' keys.
-      part[1].cast<const KeyPlans&>().AddParts(call->memory.Floats(part[2]),
-                                               part[3], call->parts);
-      continue;
-    }
-    if (part[1].is_none()) {
-      call->parts.emplace_back(part[0].cast<const Tensor&>(),
-                               call->memory.Floats(part[2]));
-    } else {
-      call->parts.emplace_back(part[0].cast<const Table&>(),
-                               call->memory.Keys(part[1]),
-                               call->memory.Floats(part[2]));
-    }
-    PushPart& push = call->parts.back();
-    push.initial = initial;
-    if (part.size() < 4) continue;
-    const py::dict extra = part[3];
-    if (extra.contains("lr_scale")) {
-      push.WithLrScale(extra["lr_scale"].cast<double>());
-      if (extra.contains("compressor")) {
-        push.Compressed(extra["compressor"].cast<const PushCompressor&>());
-      }
-    } else if (extra.contains("delete")) {
-      push.AsDelete();
-    } else {
-      push.AsAssign({call->memory.Floats(extra["slots"]),
-                     call->memory.Counters(extra["counters"])});
-    }
-  }
+  AddPushParts(parts, initial, *call);
   return call;
 }
 
@@ -110,7 +45,6 @@ struct Options {
   bool initial = false;        // pushes: see PushPart
   bool ends_step = false;      // pushes of a job
   uint64_t data_position = 0;  // pushes of a job
-  bool is_admitted = false;    // pushes
   std::string codec;
 };
 
@@ -123,11 +57,7 @@ Options OptionsOf(const py::kwargs& in) {
     if (name == "initial") options.initial = value.cast<bool>();
     if (name == "ends_step") options.ends_step = value.cast<bool>();
     if (name == "data_position") options.data_position = value.cast<uint64_t>();
-    if (name == "is_admitted") options.is_admitted = value.cast<bool>();
     if (name == "codec") options.codec = value.cast<std::string>();
-    if (name == "is_kept" && value.cast<bool>()) {
-      options.deadline = kUntilAnswered;
-    }
     if (name == "deadline_ms") {
       options.deadline = std::chrono::milliseconds(value.cast<int64_t>());
     }
@@ -153,8 +83,7 @@ PushOptions PushOptionsOf(const Options& options) {
   return {.clock = options.clock,
           .examples = options.examples,
           .deadline = options.deadline,
-          .codec = options.codec,
-          .is_admitted = options.is_admitted};
+          .codec = options.codec};
 }
 
 StepOptions StepOptionsOf(const Options& options) {
@@ -163,8 +92,7 @@ StepOptions StepOptionsOf(const Options& options) {
           .data_position = options.data_position,
           .deadline = options.deadline,
           .ends_step = options.ends_step,
-          .codec = options.codec,
-          .is_admitted = options.is_admitted};
+          .codec = options.codec};
 }
 
 Future<Result<PushAck>> StartPush(Cluster& cluster,
@@ -178,19 +106,6 @@ Future<Result<PushAck>> StartPush(Job& job, std::span<const PushPart> parts,
   return job.PushAsync(parts, StepOptionsOf(options));
 }
 
-PushPullFutures StartPushPull(Cluster& cluster,
-                              std::span<const PushPart> pushes,
-                              std::span<const PullPart> pulls,
-                              const Options& options) {
-  return {cluster.PushPullAsync(pushes, pulls, PushOptionsOf(options)), {}};
-}
-
-PushPullFutures StartPushPull(Job& job, std::span<const PushPart> pushes,
-                              std::span<const PullPart> pulls,
-                              const Options& options) {
-  return job.PushPullAsync(pushes, pulls, StepOptionsOf(options));
-}
-
 Handle ClusterOf(const Handle& cluster) { return cluster; }
 Handle ClusterOf(JobHandle& job) { return job.cluster(); }
 
@@ -202,11 +117,6 @@ std::shared_ptr<Job> CallerOf(JobHandle& job, const ClusterHandle::Use&) {
 }
 
 // ---- Calls ------------------------------------------------------------------
-
-py::tuple TupleOf(const PushAck& ack) {
-  return py::make_tuple(ack.lsn, ack.clock, ack.applied, ack.accumulated,
-                        ack.dropped, ack.rows_skipped, ack.replicas);
-}
 
 template <typename Owner>
 void Pull(Owner owner, const py::list& parts, const py::kwargs& in) {
@@ -266,61 +176,26 @@ void PushAsync(Owner owner, const py::list& parts, py::object done,
                 });
 }
 
-template <typename Owner>
-std::unique_ptr<PendingStep> PushPull(Owner owner, const py::list& pushes,
-                                      const py::list& pulls,
-                                      const py::kwargs& in) {
-  const Options options = OptionsOf(in);
-  const auto use = ClusterOf(owner)->Open();
-  const auto caller = CallerOf(owner, *use);
-  const std::pair calls(PushCall(pushes, options.initial), PullCall(pulls));
-  PushPullFutures futures;
-  {
-    py::gil_scoped_release released;
-    futures = StartPushPull(*caller, calls.first->parts, calls.second->parts,
-                            options);
-  }
-  return std::make_unique<PendingStep>(
-      std::move(futures),
-      std::make_shared<std::remove_const_t<decltype(calls)>>(calls),
-      ClusterOf(owner));
-}
-
-void AdmitStep(const Handle& owner, const py::list& parts) {
-  const auto use = owner->Open();
-  if (!(*use)->MayRefuseStep()) return;
-  const auto call = PushCall(parts, /*initial=*/false);
-  RaiseUnlessOk(Await<Status>(
-      [&] { return (*use)->AdmitStepAsync(call->parts); }, call));
-}
-
 }  // namespace
 
 void BindCalls(py::module_& module) {
   py::class_<RowVersions>(module, "RowVersions")
       .def(py::init<>())
       .def("matches", &RowVersions::Matches);
-  py::class_<PendingStep>(module, "PendingStep")
-      .def("wait_for_push",
-           [](PendingStep& step) { return TupleOf(step.WaitForPush()); })
-      .def("is_answered", &PendingStep::IsAnswered)
-      .def("wait_for_pull", &PendingStep::WaitForPull);
   py::class_<PendingPull>(module, "PendingPull")
       .def("report", &PendingPull::Report);
   py::class_<ClusterHandle, Handle>(module.attr("Cluster"))
       .def("pull", &Pull<const Handle&>)
       .def("push", &Push<const Handle&>)
-      .def("admit_step", &AdmitStep)
       .def("has_full_quota",
            [](const Handle& owner) { return (*owner->Open())->HasFullQuota(); })
       .def("pull_async", &PullAsync<const Handle&>)
-      .def("push_pull", &PushPull<const Handle&>)
+      .def("wait_for_sender", &ClusterHandle::WaitForSender)
       .def("push_async", &PushAsync<const Handle&>);
   py::class_<JobHandle, std::shared_ptr<JobHandle>>(module.attr("Job"))
       .def("pull", &Pull<JobHandle&>)
       .def("push", &Push<JobHandle&>)
       .def("pull_async", &PullAsync<JobHandle&>)
-      .def("push_pull", &PushPull<JobHandle&>)
       .def("push_async", &PushAsync<JobHandle&>);
 }
 

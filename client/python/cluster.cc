@@ -380,6 +380,9 @@ void BindCluster(py::module_& module) {
       .def_property_readonly(
           "name_prefix",
           [](const Handle& handle) { return (*handle->Open())->name_prefix(); })
+      .def("parked_us", [](const Handle& handle) {
+        return (*handle->Open())->stats().parked.count();
+      })
       .def_property_readonly("stats", [](const Handle& handle) {
         return DictOf((*handle->Open())->stats());
       });

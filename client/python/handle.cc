@@ -31,6 +31,7 @@ ClusterHandle::ClusterHandle(std::unique_ptr<Cluster> cluster)
 ClusterHandle::~ClusterHandle() {
   if (forked()) {
     new std::shared_ptr<Cluster>(std::move(cluster_));
+    new std::unique_ptr<Threads>(std::move(threads_));
   } else if (cluster_ != nullptr) {
     // The last owner may be a thread that finishes a call nobody waits for any
     // more: it has no GIL to release.
@@ -69,6 +70,12 @@ std::shared_ptr<ClusterHandle::Use> ClusterHandle::TryOpen() {
   return closed_ ? nullptr : std::make_shared<Use>(shared_from_this());
 }
 
+void ClusterHandle::WaitForSender() {
+  if (forked()) return;
+  const std::shared_future<void> last = sender().last();
+  while (last.valid() && !WaitOneSlice(last)) continue;
+}
+
 ClusterHandle::Use::Use(std::shared_ptr<ClusterHandle> handle)
     : handle_(std::move(handle)) {
   ++handle_->uses_;  // TryOpen holds the lock
@@ -95,6 +102,8 @@ void ClusterHandle::Close() {
     }
     if (PyErr_CheckSignals() != 0) throw py::error_already_set();
   }
+  planner().Stop();
+  sender().Stop();
   // Another thread may close the cluster too while a job is left.
   std::shared_ptr<Cluster> cluster = cluster_;
   // One at a time: others may be collected while one is left.

@@ -10,6 +10,7 @@
 #include <mutex>
 #include <set>
 
+#include "client/python/task_thread.h"
 #include "paramo/cluster.h"
 #include "paramo/job.h"
 
@@ -42,6 +43,13 @@ class ClusterHandle : public std::enable_shared_from_this<ClusterHandle> {
   // Returns null instead of raising.
   std::shared_ptr<Use> TryOpen();
 
+  // One thread plans the keys of coming batches, and one sends the steps that
+  // the training thread does not wait for. A task must hold a Use.
+  TaskThread& planner() { return threads_->planner; }
+  TaskThread& sender() { return threads_->sender; }
+  // Returns when a later push can no longer overtake the sender's steps.
+  void WaitForSender();
+
   bool closed();
   bool forked() const;
 
@@ -68,6 +76,11 @@ class ClusterHandle : public std::enable_shared_from_this<ClusterHandle> {
  private:
   std::shared_ptr<Cluster> cluster_;  // null: closed; jobs that end share it
   const pid_t process_;
+  struct Threads {
+    TaskThread planner{"planner"};
+    TaskThread sender{"sender"};
+  };
+  std::unique_ptr<Threads> threads_ = std::make_unique<Threads>();
 
   std::mutex mu_;
   std::condition_variable idle_;

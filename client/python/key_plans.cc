@@ -53,7 +53,7 @@ py::tuple UnitePlans(const KeyPlans& earlier, const py::list& partners,
                                : earlier.bounds()[earlier_of[i]] + k - count;
         places[row] = first + plan.inverse()[k];
       }
-      united.Add({own.table, plan});
+      united.Add({own.table, plan, own.owner});
     }
   }
   return py::make_tuple(std::move(united), BytesOf<int64_t>(places));
@@ -64,22 +64,6 @@ py::tuple UnitePlans(const KeyPlans& earlier, const py::list& partners,
 void KeyPlans::Add(const Member& member) {
   bounds_.push_back(bounds_.back() + member.plan.keys().size());
   members_.push_back(member);
-}
-
-void KeyPlans::AddParts(std::span<const float> grads, const py::list& lr_scales,
-                        std::vector<PushPart>& parts) const {
-  const size_t dim = members_.empty() ? 0 : members_[0].table.dim();
-  if (grads.size() != bounds_.back() * dim || lr_scales.size() != size()) {
-    throw py::value_error("the gradients do not fit their keys");
-  }
-  for (size_t i = 0; i < size(); ++i) {
-    const KeyPlan& plan = members_[i].plan;
-    parts.emplace_back(
-        plan, grads.subspan(bounds_[i] * dim, plan.keys().size() * dim));
-    if (const auto scale = lr_scales[i].cast<double>(); scale != 1) {
-      parts.back().WithLrScale(scale);
-    }
-  }
 }
 
 void BindKeyPlans(py::module_& module) {
@@ -93,10 +77,6 @@ void BindKeyPlans(py::module_& module) {
       .def("keys",
            [](const KeyPlans& plans, size_t index) {
              return BytesOf(plans.at(index).plan.keys());
-           })
-      .def("name",
-           [](const KeyPlans& plans, size_t index) {
-             return plans.at(index).table.info().spec.name;
            })
       .def("select", &SelectPlans)
       .def("unite", &UnitePlans);

@@ -5,12 +5,11 @@
 #include <pybind11/pybind11.h>
 
 #include <cstddef>
-#include <span>
+#include <cstdint>
 #include <vector>
 
 #include "paramo/key_plan.h"
 #include "paramo/table.h"
-#include "paramo/tensor.h"
 
 namespace paramo::python {
 
@@ -21,6 +20,7 @@ class KeyPlans {
   struct Member {
     Table table;
     KeyPlan plan;
+    uint64_t owner = 0;  // as in TableKey
   };
 
   void Add(const Member& member);
@@ -30,10 +30,6 @@ class KeyPlans {
   size_t size() const { return members_.size(); }
   // The first row of each member, and then the number of rows.
   const std::vector<size_t>& bounds() const { return bounds_; }
-
-  // Appends a push of each member's rows. Throws ValueError for a wrong size.
-  void AddParts(std::span<const float> grads, const pybind11::list& lr_scales,
-                std::vector<PushPart>& parts) const;
 
  private:
   std::vector<Member> members_;

@@ -1,18 +1,15 @@
 #include "client/python/lookups.h"
 
-#include <pthread.h>
-
 #include <algorithm>
+#include <bit>
 #include <chrono>
 #include <cstdint>
-#include <cstring>
 #include <span>
-#include <string_view>
-#include <thread>
 #include <utility>
 
 #include "client/python/bind.h"
 #include "client/python/buffer.h"
+#include "client/python/wait.h"
 #include "paramo/key_plan.h"
 
 namespace py = pybind11;
@@ -26,20 +23,35 @@ constexpr std::chrono::milliseconds kEarlyPullWait{100};
 
 constexpr size_t kLineFloats = 16;
 
-// The share of changed rows among so many has a standard error below 0.09.
-constexpr size_t kSampledRows = 32;
-
-// Returns the hashes of evenly spaced rows.
-std::vector<size_t> SampleRows(const PullPart& part) {
-  const size_t rows = part.keys.size();
-  std::vector<size_t> hashes(std::min(rows, kSampledRows));
-  for (size_t i = 0; i < hashes.size(); ++i) {
-    const size_t bytes = part.rows.size_bytes() / rows;
-    const char* row = reinterpret_cast<const char*>(part.rows.data()) +
-                      i * rows / hashes.size() * bytes;
-    hashes[i] = std::hash<std::string_view>()({row, bytes});
+// Returns a checksum for each of some evenly spaced rows of `dim` floats.
+Lookups::RowSamples SampleRows(std::span<const float> floats, size_t dim) {
+  const size_t rows = floats.size() / dim;
+  Lookups::RowSamples sums;
+  sums.resize(std::min(rows, sums.capacity()));
+  for (size_t i = 0; i < sums.size(); ++i) {
+    uint32_t sum = 0;
+    for (const float value :
+         floats.subspan(i * rows / sums.size() * dim, dim)) {
+      sum += std::bit_cast<uint32_t>(value);
+    }
+    sums[i] = sum;
   }
-  return hashes;
+  return sums;
+}
+
+std::unique_ptr<Lookups> PlanCalls(ClusterHandle& cluster,
+                                   const py::list& calls) {
+  auto lookups = std::make_unique<Lookups>(calls.size());
+  for (size_t i = 0; i < calls.size(); ++i) {
+    const py::object item = calls[i];
+    const auto& call = item.cast<const TableCall&>();
+    lookups->Add(call.key, call.table, i, [&](std::vector<uint64_t>& ids) {
+      ids.append_range(call.ids);
+      return true;
+    });
+  }
+  lookups->Plan(cluster, /*on_thread=*/false, /*keep=*/0);
+  return lookups;
 }
 
 void Announce(ClusterHandle& cluster, const py::list& tables,
@@ -97,13 +109,12 @@ struct Lookups::State {
   }
 
   // Outside the job, so that it waits for no round.
-  void PullEarly(Cluster& cluster, std::vector<size_t> chosen) {
-    early_tables = std::move(chosen);
+  void PullEarly(Cluster& cluster, std::span<const size_t> chosen) {
     rows = std::make_shared<RowBuffer>(floats);
     std::vector<PullPart> all = Parts();
     std::vector<PullPart> parts;
-    parts.reserve(early_tables.size());
-    for (size_t i : early_tables) parts.push_back(all[i].Recording(versions));
+    parts.reserve(chosen.size());
+    for (size_t i : chosen) parts.push_back(all[i].Recording(versions));
     auto done = std::make_shared<std::promise<bool>>();
     early = done->get_future();
     cluster.PullAsync(parts, {}).then(
@@ -119,89 +130,73 @@ struct Lookups::State {
   std::shared_ptr<RowBuffer> rows;  // of the latest pull
   RowVersions versions;             // of the early pull
   std::future<bool> early;          // whether it succeeded
-  std::vector<size_t> early_tables;
-  // For each of those, SampleRows before the latest pull if that is a refresh.
-  std::vector<std::vector<size_t>> samples;
 };
 
-Lookups::Lookups(ClusterHandle& cluster, const py::list& wanted, bool on_thread,
-                 uint32_t keep)
-    : state_(std::make_shared<State>()) {
-  numbers_.reserve(wanted.size());
-  members_.reserve(wanted.size());
-  const auto add = [&](TableKey key, const Table& table, size_t number,
-                       const auto& append) {
-    const auto [found, is_new] = numbers_.try_emplace(key, members_.size());
-    if (is_new) {
-      members_.emplace_back();
-      state_->tables.push_back(table);
-      state_->ids.emplace_back();
-    }
-    std::vector<uint64_t>& ids = state_->ids[found->second];
-    const size_t first = ids.size();
-    append(ids);
-    if (ids.size() >> 32 != 0) throw py::value_error("more than 2^32 keys");
-    members_[found->second].offers.push_back(
-        {number, first, ids.size() - first});
+Lookups::Lookups(size_t expected) : state_(std::make_shared<State>()) {
+  numbers_.reserve(expected);
+  members_.reserve(expected);
+  state_->tables.reserve(expected);
+  state_->ids.reserve(expected);
+}
+
+void Lookups::Add(TableKey key, const Table& table, size_t number,
+                  absl::FunctionRef<bool(std::vector<uint64_t>&)> append) {
+  const auto [found, is_new] = numbers_.try_emplace(key, members_.size());
+  if (is_new) {
+    members_.emplace_back().owner = key.first;
+    state_->tables.push_back(table);
+    state_->ids.emplace_back();
+  }
+  std::vector<uint64_t>& ids = state_->ids[found->second];
+  const size_t first = ids.size();
+  if (!append(ids)) return;
+  if (ids.size() >> 32 != 0) throw py::value_error("more than 2^32 keys");
+  members_[found->second].offers.push_back({number, first, ids.size() - first});
+  has_offers_ = true;
+}
+
+void Lookups::Plan(ClusterHandle& cluster, bool on_thread, uint32_t keep) {
+  auto plan = [state = state_, use = cluster.Open(),
+               keep = has_offers_ ? keep : 0] {
+    state->Plan();
+    if (keep > 0) state->Announce(**use, keep);
   };
-  for (size_t i = 0; i < wanted.size(); ++i) {
-    const py::object item = wanted[i];
-    if (py::isinstance<py::tuple>(item)) {
-      const auto parts = py::reinterpret_borrow<py::tuple>(item);
-      add(KeyOfTable(parts[1].cast<uint64_t>(), parts[0]),
-          parts[0].cast<const Table&>(), i,
-          [&](std::vector<uint64_t>& ids) { AppendIntegers(parts[2], ids); });
-    } else {
-      const auto& call = item.cast<const TableCall&>();
-      add(call.key, call.table, i, [&](std::vector<uint64_t>& ids) {
-        ids.insert(ids.end(), call.ids.begin(), call.ids.end());
-      });
-    }
-  }
-  Start(cluster, on_thread, [keep](State& state, Cluster& open) {
-    state.Plan();
-    if (keep > 0) state.Announce(open, keep);
-  });
-}
-
-void Lookups::PullEarly(ClusterHandle& cluster, const py::list& indices) {
-  std::vector<size_t> chosen;
-  for (const py::handle index : indices) {
-    if (chosen.emplace_back(index.cast<size_t>()) >= state_->tables.size()) {
-      throw py::index_error("there is no such table in these lookups");
-    }
-  }
-  Start(cluster, /*on_thread=*/true, [chosen](State& state, Cluster& open) {
-    state.PullEarly(open, chosen);
-  });
-}
-
-void Lookups::Start(ClusterHandle& cluster, bool on_thread,
-                    std::function<void(State&, Cluster&)> work) {
-  std::packaged_task<void()> plan([state = state_, use = cluster.Open(),
-                                   before = planned_,
-                                   work = std::move(work)]() mutable {
-    // The future keeps this function, but must not keep the cluster open.
-    const auto open = std::move(use);
-    if (before.valid()) before.get();
-    work(*state, **open);
-  });
-  planned_ = plan.get_future();
-  if (on_thread) {
-    std::thread([plan = std::move(plan)]() mutable {
-      pthread_setname_np(pthread_self(), "planner");
-      plan();
-    }).detach();
+  if (on_thread && has_offers_) {
+    planned_ = cluster.planner().Run(std::move(plan));
   } else {
     const py::gil_scoped_release released;
     plan();
   }
 }
 
+void Lookups::PullEarly(ClusterHandle& cluster,
+                        absl::FunctionRef<bool(uint64_t)> is_wanted) {
+  early_tables_.clear();
+  for (size_t i = 0; i < members_.size(); ++i) {
+    if (HasLookup(i) && is_wanted(members_[i].owner))
+      early_tables_.push_back(i);
+  }
+  if (early_tables_.empty()) return;
+  auto pull = [state = state_, use = cluster.Open(), before = planned_,
+               chosen = early_tables_] {
+    if (before.valid()) before.get();  // passes an error on
+    state->PullEarly(**use, chosen);
+  };
+  planned_ = cluster.planner().Run(std::move(pull));
+}
+
 Lookups::State& Lookups::Planned() {
-  const py::gil_scoped_release released;
+  if (!planned_.valid()) return *state_;
+  if (!IsReady(planned_)) {
+    const py::gil_scoped_release released;
+    planned_.wait();
+  }
   planned_.get();
   return *state_;
+}
+
+bool Lookups::HasLookup(size_t table) const {
+  return !members_.at(table).offers.empty();
 }
 
 std::shared_ptr<void> Lookups::AddParts(std::vector<PullPart>& parts) {
@@ -215,28 +210,31 @@ std::shared_ptr<void> Lookups::AddParts(std::vector<PullPart>& parts) {
   // An unfinished pull keeps its own buffer.
   if (!has_rows) state.rows = std::make_shared<RowBuffer>(state.floats);
   std::vector<PullPart> own = state.Parts();
-  state.samples.clear();
-  for (size_t i = 0; has_rows && i < state.early_tables.size(); ++i) {
-    PullPart& part = own[state.early_tables[i]];
-    state.samples.push_back(SampleRows(part.Refreshing(state.versions)));
+  samples_.clear();
+  for (size_t i = 0; has_rows && i < early_tables_.size(); ++i) {
+    const size_t table = early_tables_[i];
+    own[table].Refreshing(state.versions);
+    samples_.push_back(SampleRows(own[table].rows, state.tables[table].dim()));
   }
   for (PullPart& part : own) parts.push_back(std::move(part));
   return state.rows;
 }
 
-py::list Lookups::Refetched() {
-  const State& state = Planned();
-  const std::vector<PullPart> parts = state.Parts();
-  py::list shares;
-  for (size_t i = 0; i < state.samples.size(); ++i) {
-    const std::vector<size_t> now = SampleRows(parts[state.early_tables[i]]);
-    double changed = 0;
-    for (size_t row = 0; row < now.size(); ++row) {
-      changed += now[row] != state.samples[i][row] ? 1 : 0;
+void Lookups::ReportRefetched(
+    bool has_arrived, absl::FunctionRef<void(uint64_t, double)> report) {
+  for (size_t i = 0; i < early_tables_.size(); ++i) {
+    double share = 1;
+    if (has_arrived && !samples_.empty()) {
+      const PlannedRows& own = *Pulled()[early_tables_[i]].planned;
+      const RowSamples now = SampleRows(own.rows, own.table.dim());
+      double changed = 0;
+      for (size_t row = 0; row < now.size(); ++row) {
+        changed += now[row] != samples_[i][row] ? 1 : 0;
+      }
+      share = now.empty() ? 0 : changed / static_cast<double>(now.size());
     }
-    shares.append(now.empty() ? 0 : changed / static_cast<double>(now.size()));
+    report(members_[early_tables_[i]].owner, share);
   }
-  return shares;
 }
 
 const std::vector<Lookups::Member>& Lookups::Pulled() {
@@ -317,9 +315,8 @@ void BindLookups(py::module_& module) {
                                static_cast<py::ssize_t>(rows.floats.size()));
       });
   py::class_<Lookups>(module, "Lookups")
-      .def(py::init<ClusterHandle&, const py::list&, bool, uint32_t>())
-      .def("pull_early", &Lookups::PullEarly)
-      .def("refetched", &Lookups::Refetched)
+      .def(py::init(&PlanCalls))
+      .def("has_lookup", &Lookups::HasLookup)
       .def("serve", &Lookups::Serve)
       .def("find_other_rows", &Lookups::FindOtherRows)
       .def("keys", &Lookups::Keys)

@@ -46,6 +46,9 @@ PYBIND11_MODULE(_core, module) {
   paramo::python::BindTableCall(module);
   paramo::python::BindKeyPlans(module);
   paramo::python::BindLookups(module);
+  paramo::python::BindLookahead(module);
+  paramo::python::BindPendingStep(module);
+  paramo::python::BindStepPlan(module);
   paramo::python::BindCallGroup(module);
   paramo::python::BindPooling(module);
   paramo::python::BindCalls(module);

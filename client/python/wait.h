@@ -5,6 +5,7 @@
 
 #include <chrono>
 #include <cstdio>
+#include <future>
 #include <memory>
 #include <thread>
 #include <type_traits>
@@ -18,6 +19,22 @@ namespace paramo::python {
 
 // How long a Ctrl-C may go unnoticed; the promise is 100 ms.
 inline constexpr std::chrono::milliseconds kSignalsEvery{30};
+
+inline bool IsReady(const std::shared_future<void>& future) {
+  return future.wait_for(std::chrono::seconds(0)) == std::future_status::ready;
+}
+
+// Returns whether `future` is ready within kSignalsEvery. Throws what a signal
+// handler raises.
+inline bool WaitOneSlice(const std::shared_future<void>& future) {
+  if (IsReady(future)) return true;
+  {
+    const pybind11::gil_scoped_release released;
+    if (future.wait_for(kSignalsEvery) == std::future_status::ready) return true;
+  }
+  if (PyErr_CheckSignals() != 0) throw pybind11::error_already_set();
+  return false;
+}
 
 // Reports the failure of a push that its caller no longer waits for.
 inline void LogUnreadPush(const Result<PushAck>& ack) {

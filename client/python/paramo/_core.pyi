@@ -61,9 +61,51 @@ class PendingPull:
                wait: bool) -> None: ...
 
 class PendingStep:
+    """A step's push, which begins with the parts in `receipts`, and its pulls.
+    If it `overlaps` with training, it copies each writable array, and another
+    thread encodes and sends it."""
+    def __init__(self, cluster: Cluster, receipts: list[_Part],
+                 overlaps: bool) -> None: ...
+    def count_rows(self) -> int:
+        """The keys of the push, without the blocks of tensors."""
+    def admit(self) -> None:
+        """Raises ResourceExhausted if there is no room for the gradients."""
+    def clear(self) -> None:
+        """Removes all parts of the push."""
+    def send(self, pulls: list[_Part], job: Job | None, is_kept: bool,
+             clock: int, examples: int = 1, data_position: int = 0,
+             deadline_ms: int = 0) -> None:
+        """A push that `is_kept` has no deadline."""
     def wait_for_push(self) -> _Ack: ...
     def wait_for_pull(self) -> None: ...
     def is_answered(self, seconds: float) -> bool: ...
+    def is_over(self) -> bool:
+        """Whether the push and the pulls have their results."""
+
+class StepPlan:
+    """Knows the tables and tensors that an optimizer's steps push.
+
+    Args:
+        tables: maps each owner, as in `TableCall`, to the index of its rate.
+        tensors: each with its compressor or None, and the index of its rate.
+    """
+    def __init__(self, tables: dict[int, int],
+                 tensors: list[tuple[Tensor, Any, int]]) -> None: ...
+    def add_gradients(self, step: PendingStep,
+                      groups: list[tuple[KeyPlans, Any]],
+                      table_rates: list[float], parts: list[_Part],
+                      dense: list[Any], dense_rates: list[float]) -> str | None:
+        """If a gradient is not finite, adds none and returns its table's name.
+
+        Args:
+            groups: the plans, and their float32 rows [n, dim].
+            table_rates, dense_rates: factors on the rates of the rules.
+            parts: the gradients of rows without a plan.
+            dense: a float32 array or None for each tensor.
+        """
+
+def find_different(firsts: list[Any], seconds: list[Any]) -> list[int]:
+    """Returns the indices of the pairs of float32 arrays that differ."""
 
 class TableCall:
     """A copy of the arguments of one call of a module's table.
@@ -90,13 +132,10 @@ class TableCall:
     def ids(self) -> bytearray: ...
 
 class KeyPlans:
-    """The distinct keys of several tables of one width, with their routing.
-    (None, plans, rows [n, dim], factors of each table's rate) is a part of a
-    push."""
+    """The distinct keys of several tables of one width, with their routing."""
     def bounds(self) -> list[int]:
         """The first row of each member, and then n."""
     def keys(self, index: int) -> bytearray: ...
-    def name(self, index: int) -> str: ...
     def select(self, indices: list[int]) -> KeyPlans: ...
     def unite(self, partners: list[int],
               later: KeyPlans) -> tuple[KeyPlans, bytearray]:
@@ -119,16 +158,11 @@ class CallGroup:
         """Writes [n + 1, dim], whose last row is zero."""
 
 class Lookups:
-    """Plans calls, or (table, owner, ids) as for `TableCall`. Its tables are
-    numbered in the order of their first lookups. (None, lookups, None) is a
-    part of a pull, which after `pull_early` transfers only the changed rows.
-    Announces the keys unless `keep` is 0."""
-    def __init__(self, cluster: Cluster, wanted: list[Any], on_thread: bool,
-                 keep: int) -> None: ...
-    def pull_early(self, cluster: Cluster, indices: list[int]) -> None: ...
-    def refetched(self) -> list[float]:
-        """For each of those tables, the share of sampled rows that the last
-        pull has changed. Empty if it could not use the early pull."""
+    """Plans calls. Its tables are numbered in the order of their first lookups.
+    (None, lookups, None) is a part of a pull, which after an early pull
+    transfers only the changed rows."""
+    def __init__(self, cluster: Cluster, calls: list[TableCall]) -> None: ...
+    def has_lookup(self, table: int) -> bool: ...
     def serve(self, calls: list[TableCall]) -> list[int]:
         """Gives each call the rows of a wanted lookup with equal ids, and
         returns that lookup's index, or -1."""
@@ -138,6 +172,22 @@ class Lookups:
     def keys(self, table: int) -> bytearray: ...
     def rows(self, table: int) -> tuple[Any, int, int]:
         """The pull's buffer, and the start and the number of its floats."""
+
+class Lookahead:
+    """Plans and pulls the coming batches of one loop."""
+    def __init__(self, cluster: Cluster) -> None: ...
+    def expect(self, lookups: list[tuple[Any, ...]]) -> None:
+        """Takes the lookups of each later batch. Each is a table, its owner as
+        in `TableCall`, the index of an array, and either None or the axis, the
+        start and the width of a range of that array."""
+    def plan(self, arrays: list[Any], on_thread: bool, keep: int) -> Lookups:
+        """Takes int64 arrays. It leaves out a lookup whose array is None or
+        lacks the range, and announces the keys unless `keep` is 0."""
+    def pull_early(self, lookups: Lookups) -> None:
+        """Pulls in the background, except the tables whose early pulls the
+        steps keep repeating."""
+    def finish(self, lookups: Lookups, has_arrived: bool) -> None:
+        """Takes lookups that have arrived, or that are being discarded."""
 
 def announce(cluster: Cluster, tables: list[Table], keys: list[Any],
              keep: int) -> None: ...
@@ -151,8 +201,6 @@ def pool_columns(calls: list[TableCall], matrix: Any,
     """Writes each call's output to the columns from its start."""
 
 class _Caller:
-    def push_pull(self, pushes: list[_Part], pulls: list[_Part],
-                  **options: Any) -> PendingStep: ...
     def pull(self, parts: list[_Part], **options: Any) -> None: ...
     def push(self, parts: list[_Part], **options: Any) -> _Ack: ...
     def pull_async(self, parts: list[_Part], **options: Any) -> PendingPull: ...
@@ -178,7 +226,8 @@ class Cluster(_Caller):
              deadline_ms: int, allow: Any,
              exclude: Any) -> tuple[int, bytearray, bytearray]: ...
     def key_per_shard(self, table: Table) -> list[int]: ...
-    def admit_step(self, parts: list[_Part]) -> None: ...
+    def wait_for_sender(self) -> None: ...
+    def parked_us(self) -> int: ...
     def describe_losses(self, tables: list[str]) -> list[str]: ...
     def has_full_quota(self) -> bool: ...
     def flush(self, deadline_ms: int) -> None: ...

@@ -28,13 +28,12 @@ from paramo.errors import (
     ParamoError,
     Unavailable,
 )
-from paramo.futures import Future, PullFuture, PushPull
+from paramo.futures import Future, PullFuture
 from paramo.group import GroupMethods
 from paramo.job import Job
 from paramo.local import LocalCluster
 from paramo.models import Models
 from paramo.rules import BSP, Initializer, Rule, Schedule, Sync
-from paramo.sender import Sender
 from paramo.snapshot import SnapshotMethods
 from paramo.step_meter import Phase, StepMeter
 from paramo.table import Ack, Table
@@ -149,7 +148,6 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._barriers = 0  # that its workers have come to
         self._synced_runs = 0  # the open ones that ask for synced tables
         self._unread = UnreadPushes()
-        self._sender = Sender()
         # Completes the reads that paramo.torch has put off or begun early.
         self._before_write: Callable[[], None] = lambda: None
         # These save the state that a model's workers hold in this process.
@@ -520,21 +518,6 @@ class Cluster(GroupMethods, SnapshotMethods):
         caller, options = self._caller(deadline, push=True, **more)
         with Phase(self._meter(), "push"):
             return _ack(caller.push(parts, **options), options["clock"])
-
-    def _push_pull(self, pushes: list[Any], pulls: list[Any], is_kept: bool,
-                   on_thread: bool) -> PushPull:
-        """Starts a push that ends the job's step, and pulls that follow it.
-
-        The caller has done what `_before_write` would, and has had the step
-        admitted.
-        """
-        caller, options = self._caller(None, push=True, ends_step=True,
-                                       is_kept=is_kept, is_admitted=True)
-        with Phase(self._meter(), "push"):
-            call = self._sender.start(
-                lambda: caller.push_pull(pushes, pulls, **options), on_thread)
-        return PushPull(call, pulls, lambda raw: _ack(raw, options["clock"]),
-                        self._meter())
 
     def _meter(self) -> StepMeter | None:
         if job := self._job:

@@ -38,30 +38,45 @@ class Connection(Protocol):
     _core: Any
     _job: Any
     _before_write: Any
-    _sender: Any
 
     @property
     def closed(self) -> bool: ...
 
     def _has_joined(self) -> bool: ...
 
-    def _pull(self, parts: list[Any], deadline: float | None,
-              **more: Any) -> None: ...
+    def _pull(
+        self, parts: list[Any], deadline: float | None, **more: Any
+    ) -> None: ...
 
-    def _push(self, parts: list[Any], deadline: float | None,
-              **more: Any) -> Ack: ...
+    def _push(
+        self, parts: list[Any], deadline: float | None, **more: Any
+    ) -> Ack: ...
 
-    def _pull_async(self, parts: list[Any], answer: T, deadline: float | None,
-                    **more: Any) -> Future[T]: ...
+    def _pull_async(
+        self, parts: list[Any], answer: T, deadline: float | None, **more: Any
+    ) -> Future[T]: ...
 
-    def _push_async(self, parts: list[Any], deadline: float | None,
-                    **more: Any) -> Future[Ack]: ...
+    def _push_async(
+        self, parts: list[Any], deadline: float | None, **more: Any
+    ) -> Future[Ack]: ...
 
     def _edit(self, parts: list[Any], deadline: float | None) -> Ack: ...
 
-    def _scanner(self, table: Any, state: bool, batch_rows: int | None,
-                 deadline: float | None) -> Any: ...
+    def _scanner(
+        self,
+        table: Any,
+        state: bool,
+        batch_rows: int | None,
+        deadline: float | None,
+    ) -> Any: ...
 
-    def _topk(self, table: Any, queries: Any, k: int, metric: str,
-              deadline: float | None, allow: Any,
-              exclude: Any) -> tuple[int, bytearray, bytearray]: ...
+    def _topk(
+        self,
+        table: Any,
+        queries: Any,
+        k: int,
+        metric: str,
+        deadline: float | None,
+        allow: Any,
+        exclude: Any,
+    ) -> tuple[int, bytearray, bytearray]: ...

@@ -5,7 +5,7 @@ from __future__ import annotations
 import concurrent.futures
 import contextlib
 import threading
-from typing import Any, Callable, Generator, Generic, TypeVar, cast
+from typing import Any, Generator, Generic, TypeVar, cast
 
 from paramo import gpu
 from paramo.step_meter import Phase, StepMeter
@@ -102,38 +102,3 @@ class PullFuture(Future[T]):
         # Ctrl-C may have interrupted an earlier call after it had settled.
         with contextlib.suppress(concurrent.futures.InvalidStateError):
             self._settle(self._rows, error)
-
-
-class PushPull:
-    """A push and the pulls that travel with it. One thread uses it.
-
-    `call` returns the native call, once another thread has started that.
-    """
-
-    def __init__(self, call: Callable[[], Any], pulls: list[Any], make_ack: Any,
-                 meter: StepMeter | None) -> None:
-        self._call, self._pulls = call, pulls
-        self._make_ack, self._meter = make_ack, meter
-        self._ack: Any = None
-
-    @property
-    def acknowledged(self) -> bool:
-        return self._ack is not None
-
-    def is_answered(self, seconds: float) -> bool:
-        """Waits up to `seconds`, and returns whether the push has a result."""
-        with Phase(self._meter, "push"):
-            return bool(self._call().is_answered(seconds))
-
-    def ack(self) -> Any:
-        """Waits for the push, and returns its `Ack`."""
-        if self._ack is None:
-            with Phase(self._meter, "push"):
-                self._ack = self._make_ack(self._call().wait_for_push())
-        return self._ack
-
-    def wait(self) -> None:
-        """Waits for the pulls. Call `ack` first."""
-        with Phase(self._meter, "pull"):
-            self._call().wait_for_pull()
-            gpu.deliver(self._pulls)

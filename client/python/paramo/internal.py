@@ -22,7 +22,6 @@ from paramo.errors import (
     ParamoError,
     SchemaMismatch,
 )
-from paramo.futures import PushPull
 from paramo.job import Job, Shards
 from paramo.records import Mailbox
 from paramo.row_state import State
@@ -166,28 +165,31 @@ class Link:
     ) -> None:
         self._cluster._pull(parts, deadline, **options)
 
+    @property
+    def meter(self) -> StepMeter | None:
+        """The one that times the connection's pulls and pushes."""
+        return self._cluster._meter()
+
     def start_step(
-        self,
-        pushes: list[Any],
-        pulls: list[Any],
-        is_kept: bool,
-        on_thread: bool,
-    ) -> PushPull:
+        self, step: _core.PendingStep, pulls: list[Any], is_kept: bool
+    ) -> None:
         """Starts a push that ends the job's step, and the pulls after it.
 
+        The caller has done what `settle` would, and has had the step admitted.
         The job's next step begins even if this raises.
 
         Args:
             is_kept: the push has no deadline.
-            on_thread: another thread encodes and sends it.
         """
         job = self._cluster._job
-        clock = job.step if job else 0
+        caller, options = self._cluster._caller(
+            None, push=True, is_kept=is_kept
+        )
         try:
-            return self._cluster._push_pull(pushes, pulls, is_kept, on_thread)
+            step.send(pulls, caller if job else None, **options)
         finally:
             if job:
-                job._begin_step(clock + 1)
+                job._begin_step(options["clock"] + 1)
 
     def describe_wait(self) -> str:
         """Returns what the oldest call in flight waits for, and why."""
@@ -479,7 +481,7 @@ class Membership:
         self, clock: int, examples: int = 0, parts: list[Any] | None = None
     ) -> None:
         """Ends the steps up to `clock` on all shards. This worker's stays."""
-        self.job._cluster._sender.wait()
+        self.job._cluster._core.wait_for_sender()
         self.job._core.push(
             parts or [], clock=clock, examples=examples, ends_step=True
         )

@@ -151,7 +151,7 @@ class Job:
 
     def _leave(self, kind: type[BaseException] | None,
                error: BaseException | None) -> None:
-        self._cluster._sender.wait()
+        self._cluster._core.wait_for_sender()
         self._cluster._job = None
         self._depart(kind, error)
 

@@ -34,8 +34,9 @@ class StepMeter:
         sharing: if several meters time the same pulls and pushes, all of them.
     """
 
-    def __init__(self, cluster: _core.Cluster, job: _core.Job,
-                 trace: Trace | None) -> None:
+    def __init__(
+        self, cluster: _core.Cluster, job: _core.Job, trace: Trace | None
+    ) -> None:
         self.thread = get_ident()
         self._job: _core.Job | None = job
         self._is_starting = self._is_saving = False
@@ -49,7 +50,8 @@ class StepMeter:
         self._seconds = dict.fromkeys(PHASES, 0.0)
         self._spans: list[Span] = []
         self._steps: deque[tuple[float, float | None, dict[str, float]]] = (
-            deque(maxlen=_WINDOW_STEPS))
+            deque(maxlen=_WINDOW_STEPS)
+        )
         self._summary: dict[str, float] = {}
         self._summarized = 0.0
         self.publish()
@@ -58,9 +60,15 @@ class StepMeter:
         """Passes the thread's state to the heartbeats. Threads: any."""
         state = _STATES[phase := self._phase]
         if phase != "wait":
-            state = (_SAVING if self._is_saving
-                     else _STARTING if self._is_starting
-                     else _EVALUATING if self.evaluators else state)
+            state = (
+                _SAVING
+                if self._is_saving
+                else _STARTING
+                if self._is_starting
+                else _EVALUATING
+                if self.evaluators
+                else state
+            )
         try:
             if job := self._job:
                 job.set_state(state)
@@ -97,7 +105,10 @@ class StepMeter:
         previous, self._phase = self._phase, phase
         if previous in ("pull", "push"):  # a push may carry pulls
             # Servers report how long the sync policy has held pulls back.
-            parked_us = self._stats()["parked_us"]
+            try:
+                parked_us = self._cluster.parked_us()
+            except FailedPrecondition:  # another thread has closed the cluster
+                parked_us = self._parked_us
             parked = (parked_us - self._parked_us) / 1e6
             self._parked_us = parked_us
             if parked > 0:
@@ -123,7 +134,8 @@ class StepMeter:
         self._steps.append((now, loss, self._seconds))
         if self._trace:
             self._trace.add_step(
-                [("step", self._step_began, now), *self._spans], loss)
+                [("step", self._step_began, now), *self._spans], loss
+            )
         self._step_began = now
         self._seconds, self._spans = dict.fromkeys(PHASES, 0.0), []
         if now - self._summarized >= _SUMMARY_SECONDS:
@@ -132,15 +144,23 @@ class StepMeter:
 
     def summarize(self) -> dict[str, float]:
         """Returns means over the last second of steps, and traffic totals."""
-        steps = [(loss, seconds) for at, loss, seconds in list(self._steps)
-                 if self._step_began - at <= _WINDOW_SECONDS]
+        steps = [
+            (loss, seconds)
+            for at, loss, seconds in list(self._steps)
+            if self._step_began - at <= _WINDOW_SECONDS
+        ]
         if not steps:
             return {}
-        summary = {phase: 1e3 * sum([step[phase] for _, step in steps])
-                   / len(steps) for phase in PHASES}
+        summary = {
+            phase: 1e3 * sum([step[phase] for _, step in steps]) / len(steps)
+            for phase in PHASES
+        }
         losses = [loss for loss, _ in steps if loss is not None]
-        summary["loss"] = (sum(losses) / len(losses) if losses
-                           else self._summary.get("loss", 0.0))
+        summary["loss"] = (
+            sum(losses) / len(losses)
+            if losses
+            else self._summary.get("loss", 0.0)
+        )
         totals = sorted(sum(step.values()) for _, step in steps)
         for rank in (50, 99):
             index = ceil(rank * len(steps) / 100) - 1

@@ -66,6 +66,11 @@ class Hold:
         self.release()
 
     @property
+    def arrivals(self):
+        """Their number, including those that have passed."""
+        return os.fstat(self._file).st_size // _WORD.size - 1
+
+    @property
     def held(self):
         """The process ids of the arrivals that may not pass yet."""
         start = (1 + self._allowed) * _WORD.size

@@ -33,7 +33,7 @@ PLAIN = {
 ABSENT = {
     "bsp": "reducing reduced acknowledged updating updated",
     "hybrid": "claimed",
-    "replicate": "pushing pushed acknowledged received claimed",
+    "replicate": "pushing sending pushed acknowledged received claimed",
 }
 
 

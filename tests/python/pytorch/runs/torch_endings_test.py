@@ -7,11 +7,11 @@ import threading
 
 import paramo
 import pytest
-from paramo.futures import PushPull
 from support.waiting import TIMEOUT
 
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
+from paramo.torch.step.pending import PendingStep  # noqa: E402
 from paramo.torch.model.store import ModelStore  # noqa: E402
 from paramo.torch.run import interrupts  # noqa: E402
 from pytorch.fixtures.placed_model import (  # noqa: E402
@@ -246,14 +246,14 @@ def test_ctrl_c_while_a_step_waits_for_the_servers_keeps_the_step(
     start, monkeypatch
 ):
     def interrupt(_):
-        monkeypatch.setattr(PushPull, "ack", ack)
+        monkeypatch.setattr(PendingStep, "wait_for_push", ack)
         raise KeyboardInterrupt
 
-    ack = PushPull.ack
+    ack = PendingStep.wait_for_push
     with pytest.raises(KeyboardInterrupt), (run := start("monday")).optimizer:
         for ids in run.optimizer.batches(remote.Sampler(24, 4, shuffle=False)):
             if run.optimizer.steps == 2:
-                monkeypatch.setattr(PushPull, "ack", interrupt)
+                monkeypatch.setattr(PendingStep, "wait_for_push", interrupt)
             run.train([ids])
     with (run := start("monday", seed=1)).optimizer:
         assert epoch_of(run) == list(range(12, 24))

@@ -17,6 +17,7 @@ from support.waiting import TIMEOUT
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from paramo.torch.run import backup  # noqa: E402
+from paramo.torch.step.push_plan import RowGradients  # noqa: E402
 from pytorch.fixtures.placed_model import (  # noqa: E402
     BATCHES,
     PLACEMENTS,
@@ -139,9 +140,8 @@ def test_only_the_workers_whose_push_is_refused_skip_the_step(
             if number in failing:  # its next push has only a dropped table
                 gone = cluster.table(f"{name}-{number}", 1)
                 part = gone._core, np.zeros(1, np.uint64), np.ones((1, 1), "f")
-                optimizer._paramo_run.pipeline.tables.push_parts = lambda: [
-                    part
-                ]
+                plan = optimizer._paramo_run.pipeline.tables.push_plan
+                plan.collect = lambda: RowGradients([], [], [part])
                 cluster.drop(gone.name)
             run.train(BATCHES[2:3])
         return optimizer.steps, run.model.out.bias

@@ -7,14 +7,14 @@ import threading
 import paramo
 import pytest
 from paramo import _core
-from paramo.futures import PushPull
 from support.jobs import run_workers
 from support.storage_cluster import StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
-from paramo.internal import Membership  # noqa: E402
+from paramo.internal import Link, Membership  # noqa: E402
+from paramo.torch.step.pending import PendingStep  # noqa: E402
 from pytorch.fixtures.placed_model import (  # noqa: E402
     BATCHES,
     PLACEMENTS,
@@ -90,7 +90,7 @@ def test_a_small_step_without_a_job_follows_the_push_before(
         hold.release()
         return is_answered(call, seconds)
 
-    is_answered = PushPull.is_answered
+    is_answered = PendingStep.is_answered
     with paramo.connect(nodes.address) as cluster:
         run = start("servers", cluster, name=name).train(BATCHES[:4])
         await_save(run.optimizer)
@@ -98,7 +98,7 @@ def test_a_small_step_without_a_job_follows_the_push_before(
         with run.optimizer, nodes.faults.hold("server.push.received") as hold:
             run.train([next(batches)])
             hold.wait()
-            monkeypatch.setattr(PushPull, "is_answered", release)
+            monkeypatch.setattr(PendingStep, "is_answered", release)
             run.optimizer.zero_grad()
             run.optimizer.step()  # it has no gradient, and only pulls
             with pytest.raises(OSError):  # the step has released the push
@@ -112,13 +112,22 @@ def test_a_snapshot_of_the_hybrid_waits_for_a_peers_push(
     nodes, name, monkeypatch
 ):
     """Each step adds 1 to a row and to a dense weight."""
-    is_held, is_awaited = threading.Event(), threading.Event()
-    await_rounds = Membership.await_rounds
+    is_held, worker = threading.Event(), threading.local()
+    # The first five steps of rank 0, and the first four of rank 1, may pass.
+    hold = nodes.faults.hold("run.step.sending", allowed=9)
+    await_rounds, start_step = Membership.await_rounds, Link.start_step
     monkeypatch.setattr(
         Membership,
         "await_rounds",
-        lambda *args: (is_awaited.set(), await_rounds(*args)),
+        lambda *args: (hold.release(), await_rounds(*args)),
     )
+
+    def start_in_turn(*args):
+        if worker.is_last:
+            wait_until(lambda: hold.arrivals == 9)
+        start_step(*args)
+
+    monkeypatch.setattr(Link, "start_step", start_in_turn)
 
     def build():
         table = torch.nn.Embedding(1, 1, _weight=torch.zeros(1, 1))
@@ -133,10 +142,7 @@ def test_a_snapshot_of_the_hybrid_waits_for_a_peers_push(
             for ids in run.prefetch(torch.zeros(8, 1).long(), staleness=1):
                 run.zero_grad()
                 (-model[0](ids).sum() - model[1][0].sum()).backward()
-                if run.steps == 4 and run.rank == 1:
-                    cluster._sender.start(
-                        lambda: is_awaited.wait(TIMEOUT), True
-                    )
+                worker.is_last = run.steps == 4 and run.rank == 1
                 run.step()
                 if run.steps == 5 and run.rank == 0:
                     is_held.set()
@@ -146,9 +152,11 @@ def test_a_snapshot_of_the_hybrid_waits_for_a_peers_push(
     with (
         paramo.connect(nodes.address) as cluster,
         concurrent.futures.ThreadPoolExecutor() as threads,
+        hold,
     ):
         training = threads.submit(run_workers, nodes.address, 2, work)
         assert is_held.wait(TIMEOUT)
+        hold.wait()
         cluster.models.copy(name, f"{name}-copy")
         training.result()
         remote.attach(model := build(), f"{name}-copy", cluster)

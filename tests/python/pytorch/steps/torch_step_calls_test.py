@@ -5,10 +5,12 @@ after an improvement, and raise it only for a reason that every step should pay.
 """
 
 import warnings
+from unittest import mock
 
 import pytest
 
 import paramo
+from paramo import _core
 from paramo.step_meter import StepMeter
 
 # PyTorch 2.4 makes other calls of its own, and cannot use dense="external".
@@ -22,10 +24,10 @@ from paramo.torch import distribute  # noqa: E402
 FEW, MANY, STEPS = 2, 22, 12
 # The options, and the limits for a step without tables and for each table.
 SETTINGS = {
-    "servers": ({}, 1260, 56),
-    "job": ({"sync": paramo.BSP()}, 1280, 56),
-    "hybrid": ({"dense": "allreduce"}, 2420, 62),
-    "external": ({"dense": "external"}, 1390, 60),
+    "servers": ({}, 970, 52),
+    "job": ({"sync": paramo.BSP()}, 995, 52),
+    "hybrid": ({"dense": "allreduce"}, 2210, 61),
+    "external": ({"dense": "external"}, 1290, 59),
 }
 
 
@@ -76,6 +78,50 @@ def test_a_step_has_few_calls(address, name, setting, prefetches):
     assert fixed <= fixed_max and each <= each_max, (fixed, each)
 
 
+def test_a_dense_parameter_on_the_servers_has_few_calls(address, name):
+    class Deep(nn.Module):
+        def __init__(self, count):
+            super().__init__()
+            self.weights = nn.ParameterList(
+                torch.zeros(2) for _ in range(count)
+            )
+            self.listed = tuple(self.weights)
+
+        def forward(self, _):
+            return torch.cat(self.listed).sum()
+
+    def make(count):
+        return Deep(count), range(STEPS)
+
+    _, each = costs(address, name, make, {}, prefetches=False)
+    assert each <= 12, each
+
+
+def test_the_native_plans_are_made_again_only_after_a_change(address, name):
+    model, batches = with_modules(3)
+    plain = torch.optim.Adagrad(model.parameters())
+    expect = _core.Lookahead.expect
+    with (
+        paramo.connect(address) as client,
+        distribute(model, plain, client, name=name) as optimizer,
+        mock.patch.object(_core, "StepPlan", wraps=_core.StepPlan) as plans,
+        mock.patch.object(
+            _core.Lookahead, "expect", lambda *x: expected.append(expect(*x))
+        ),
+    ):
+        expected, counts = [], []
+        for step, batch in enumerate(optimizer.prefetch(batches)):
+            group = optimizer.param_groups[0]
+            group["lr"] *= 0.9
+            group["maximize"] = step >= 6
+            model(batch).backward()
+            optimizer.step()
+            optimizer.zero_grad()
+            counts.append(plans.call_count)
+    assert counts[1:] == [counts[1]] * 5 + [counts[1] + 1] * 6
+    assert len(expected) == 1
+
+
 @pytest.mark.filterwarnings("ignore:.*(TorchScript|deprecated)")
 def test_a_collection_has_fewer_calls_than_its_modules(address, name):
     with warnings.catch_warnings():
@@ -104,4 +150,4 @@ def test_a_collection_has_fewer_calls_than_its_modules(address, name):
         ]
 
     _, each = costs(address, name, make, {"tables": ["*"]})
-    assert each <= 37, each
+    assert each <= 31, each

@@ -16,6 +16,9 @@ import paramo
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
 from support.torchscript import HAS_TORCHSCRIPT  # noqa: E402
+from paramo.internal import Link  # noqa: E402
+from paramo.torch.step.pending import PendingStep  # noqa: E402
+
 remote = pytest.importorskip("paramo.torch")
 count_waits = pytest.importorskip("support.lookup_models").count_waits
 nn = torch.nn
@@ -467,10 +470,12 @@ def test_a_rejected_last_step_is_reported_and_training_continues(
     assert model.counts() == (3, 3)
 
 
-@pytest.mark.parametrize("where", ["_push_pull", "ack", "wait"])
+@pytest.mark.parametrize(
+    "where", ["start_step", "wait_for_push", "wait_for_pulls"]
+)
 def test_an_interrupted_step_is_applied_once(counting, monkeypatch, where):
     model, optimizer = counting
-    owner = paramo.Cluster if where == "_push_pull" else paramo.futures.PushPull
+    owner = Link if where == "start_step" else PendingStep
     method = getattr(owner, where)
 
     def interrupted(*args):

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Iterator
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
@@ -13,48 +13,63 @@ from paramo.torch.servers.parameter import RemoteParameter, find_modified
 from paramo.torch.tensor import transfer
 
 
+class _Memory(NamedTuple):
+    """Attributes:
+    layout: the parameters, and their devices.
+    parts: of the pull into the blocks.
+    """
+
+    layout: tuple[list[RemoteParameter], list[torch.device]]
+    blocks: list[_Block]
+    parts: list[Any]
+
+
 class DensePulls:
     """Makes the pulls of one optimizer. On the CPU, two buffers alternate."""
 
     def __init__(self) -> None:
-        self._current: list[_Block] = []  # has the parameters' bases
-        self._spare: list[_Block] = []
+        self._current: _Memory | None = None  # has the parameters' bases
+        self._spare: _Memory | None = None
 
-    def new(self, remotes: Sequence[RemoteParameter]) -> DensePull:
+    def new(self, remotes: list[RemoteParameter]) -> DensePull:
+        layout = remotes, [remote.parameter.device for remote in remotes]
+        spare, self._spare = self._spare, None
+        if spare and spare.layout == layout:
+            return DensePull(self, spare)
         by_device: dict[torch.device, list[RemoteParameter]] = {}
-        for remote in remotes:
-            by_device.setdefault(remote.parameter.device, []).append(remote)
-        blocks = self._spare
-        self._spare = []
-        if _layout(blocks) != by_device:
-            blocks = [_Block(*item) for item in by_device.items()]
-        return DensePull(self, blocks)
+        for remote, device in zip(*layout, strict=True):
+            by_device.setdefault(device, []).append(remote)
+        blocks = [_Block(*item) for item in by_device.items()]
+        parts = [part for block in blocks for part in block.parts]
+        return DensePull(self, _Memory(layout, blocks, parts))
 
-    def note_accepted(self, blocks: list[_Block]) -> None:
-        # Pinned memory may still be uploading; PyTorch's pool recycles it.
-        if _layout(blocks).keys() != {transfer.CPU}:
-            blocks = []
+    def note_accepted(self, memory: _Memory) -> None:
         earlier = self._current
-        self._current = blocks
-        if earlier is not blocks and _layout(earlier) == _layout(blocks):
+        # Pinned memory may still be uploading; PyTorch's pool recycles it.
+        is_on_host = [x.device for x in memory.blocks] == [transfer.CPU]
+        self._current = memory if is_on_host else None
+        if (
+            earlier
+            and earlier is not memory
+            and earlier.layout == memory.layout
+        ):
             self._spare = earlier
 
 
 class DensePull:
     """The memory of one pull. A pull that fails halfway changes nothing."""
 
-    def __init__(self, pulls: DensePulls, blocks: list[_Block]) -> None:
+    def __init__(self, pulls: DensePulls, memory: _Memory) -> None:
         self._pulls = pulls
-        self._blocks = blocks
+        self._memory = memory
+        self._blocks = memory.blocks
+        self.parts = memory.parts
         self._has_begun = False
 
     def __iter__(self) -> Iterator[tuple[RemoteParameter, Tensor]]:
         """Yields each parameter with its pulled values, on the host."""
         for block in self._blocks:
             yield from zip(block.remotes, block.views, strict=True)
-
-    def parts(self) -> list[Any]:
-        return [part for block in self._blocks for part in block.parts]
 
     def again(self) -> DensePull:
         """Returns other memory, since a failed call may still write to this."""
@@ -71,7 +86,7 @@ class DensePull:
                     remote.base = values
         self._has_begun = True
         changed = [block.accept(may_be_modified) for block in self._blocks]
-        self._pulls.note_accepted(self._blocks)
+        self._pulls.note_accepted(self._memory)
         return any(changed)
 
 
@@ -96,13 +111,15 @@ class _Block:
         changed = find_modified(remotes) if may_be_modified else set()
         if self.device != transfer.CPU:
             bases = self._split(transfer.upload(self._host, self.device))
-        pairs = list(zip(remotes, bases, strict=True))
+        values = bases
+        if changed:
+            pairs = zip(remotes, bases, strict=True)
+            values = [
+                x.with_changes(y) if x in changed else y for x, y in pairs
+            ]
         # `data` keeps the version, which a retained graph would check.
-        private.foreach_copy(
-            [remote.parameter.data for remote in remotes],
-            [x.with_changes(new) if x in changed else new for x, new in pairs],
-        )
-        for remote, base in pairs:
+        private.foreach_copy([x.parameter.data for x in remotes], values)
+        for remote, base in zip(remotes, bases, strict=True):
             remote.base = base
         return bool(changed)
 
@@ -112,7 +129,3 @@ class _Block:
             part.view(remote.base.shape)
             for part, remote in zip(parts, self.remotes, strict=True)
         ]
-
-
-def _layout(blocks: list[_Block]) -> dict[torch.device, list[RemoteParameter]]:
-    return {block.device: block.remotes for block in blocks}

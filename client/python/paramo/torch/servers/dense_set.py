@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
@@ -11,12 +10,12 @@ from torch import Tensor
 
 from paramo.internal import Link
 from paramo.rules import Rule
-from paramo.torch import private
 from paramo.torch.messages import invalid
 from paramo.torch.model.store import ModelStore, unconverted_tables
 from paramo.torch.names import positional, table_name
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_pull import DensePull, DensePulls
+from paramo.torch.servers.dense_push import DensePush
 from paramo.torch.servers.naming import Naming, any_trained
 from paramo.torch.servers.parameter import (
     RemoteParameter,
@@ -24,12 +23,11 @@ from paramo.torch.servers.parameter import (
     open_parameters,
     read_moments,
 )
-from paramo.torch.table import decay, translate
+from paramo.torch.table import translate
 from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Marks, WriteCheck
 from paramo.torch.table.translate import Group
-from paramo.torch.table.weight import TableWeight
 from paramo.torch.team import team_of
-from paramo.torch.tensor import foreach, transfer
+from paramo.torch.tensor import transfer
 from paramo.torch.tensor.samples import GradientWatch
 
 Changed = list[tuple[RemoteParameter, Any]]  # with the moments to upload
@@ -42,6 +40,7 @@ class DenseSet:
         remotes: of the parameters that are or were trainable.
         usual: the parameters that the loop writes between its steps.
         uploaded: the modified ones of the last upload.
+        push: is current after `open`.
         after_upload: each is called once, after the next upload.
     """
 
@@ -55,6 +54,11 @@ class DenseSet:
         self.model = state.model
         self.naming = Naming(state.name, state.model)
         self.remotes: dict[Tensor, RemoteParameter] = {}
+        self._by_id: dict[int, RemoteParameter] = {}  # faster than `remotes`
+        self._tables = state.pipeline.tables
+        self._listing: object = None  # of `_closed` and `push`
+        self._closed: list[tuple[str, Tensor, Group]] = []
+        self.push = DensePush(state.optimizer, self._by_id)
         link = self._link = Link(state.cluster)
         self.gradients = GradientWatch(lambda: link.shared)
         self._pulls = DensePulls()
@@ -173,14 +177,14 @@ class DenseSet:
         Args:
             frozen: tensors to open in any case.
         """
-        new = [
-            (name, p, group)
-            for name, p, group in self.listed()
-            if p not in self.remotes
-            and p.numel()
-            and (p.requires_grad or p.grad is not None or name in frozen)
-        ]
-        if not new:
+        listing = self._tables.listing()
+        if frozen or listing is not self._listing:
+            self._list_closed()
+            self._listing = listing
+        if not any(_is_wanted(*x[:2], frozen) for x in self._closed):
+            return []
+        self._list_closed()  # the manifest may have other names by now
+        if not (new := [x for x in self._closed if _is_wanted(*x[:2], frozen)]):
             return []
         if self.model:
             self.model.store.write()  # raises if the name has moved
@@ -226,10 +230,16 @@ class DenseSet:
         for remote in opened:
             self.write_check.note(marks, remote.name)
             self.remotes[remote.parameter] = remote
+            self._by_id[id(remote.parameter)] = remote
             self.gradients.add(remote.parameter)
             if self.model:
                 self.model.trained.add(remote.parameter)
+        self._list_closed()
         return opened
+
+    def _list_closed(self) -> None:
+        self._closed = [x for x in self.listed() if id(x[1]) not in self._by_id]
+        self.push = DensePush(self._optimizer, self._by_id)
 
     def create(self) -> None:
         self.open()
@@ -259,8 +269,8 @@ class DenseSet:
         pull = self._pulls.new(
             list(self.remotes.values() if remotes is None else remotes)
         )
-        if parts := pull.parts():
-            self._link.pull(parts)
+        if pull.parts:
+            self._link.pull(pull.parts)
         return pull
 
     def refresh(self) -> None:
@@ -315,14 +325,13 @@ class DenseSet:
             self.record_names()
             for remote, values in self.pull(new):
                 remote.base = values
-        changed = []
         modified = self.uploaded = self.modified()
-        for parameter, remote in self.remotes.items():
-            state = self._optimizer.state.pop(parameter, None)
-            if not state or not translate.is_started(state, remote.rule):
-                state = None
-            if state or remote in modified:
-                changed.append((remote, state))
+        states = self._take_moments()
+        changed = [
+            (remote, states.get(remote))
+            for remote in (self.remotes.values() if modified or states else ())
+            if remote in modified or remote in states
+        ]
         is_load = self.was_loaded
         self.was_loaded = False
         is_owed = self._owes_empty_step
@@ -338,11 +347,23 @@ class DenseSet:
                 return False
         if is_load and self.remotes:
             self._upload_load(changed, LOAD_SEED)
-        else:
+        elif changed:
             _assign_changed(changed)
         if self.after_upload:
             self.report_upload()
         return True
+
+    def _take_moments(self) -> dict[RemoteParameter, Any]:
+        """Removes the open parameters from the wrapped optimizer's state, and
+        returns the moments that it had for them."""
+        state = self._optimizer.state
+        held = list(filter(None, map(self._by_id.get, map(id, state))))
+        return {
+            remote: own
+            for remote in held
+            if (own := state.pop(remote.parameter))
+            and translate.is_started(own, remote.rule)
+        }
 
     def upload_moments(self, loaded: Changed) -> None:
         """Uploads loaded moments together with the present weights."""
@@ -377,32 +398,6 @@ class DenseSet:
         for callback in waiting:
             callback()
 
-    def push_parts(self) -> list[Any]:
-        """Downloads all gradients in one copy."""
-        remotes = []
-        grads = []
-        scales = []
-        for group in self._optimizer.param_groups:
-            rule = translate.rule_of(self._optimizer, group)
-            stored = None
-            scale = 1.0
-            held = []
-            for parameter in group["params"]:
-                if type(parameter) is TableWeight:  # faster than its hash
-                    continue
-                if (remote := self.remotes.get(parameter)) is None:
-                    continue
-                if remote.rule != stored:
-                    stored = remote.rule
-                    scale = translate.lr_scale(stored, rule, group)
-                if (grad := parameter.grad) is not None:
-                    remotes.append(remote)
-                    scales.append(scale)
-                    held.append((parameter, grad.to_dense()))
-            grads += _effective_gradients(held, rule, group)
-        grads = transfer.download_all(grads)
-        return list(map(RemoteParameter.push_part, remotes, grads, scales))
-
     def close(self) -> None:
         self.gradients.close()
         if model := self.model:
@@ -412,18 +407,9 @@ class DenseSet:
                     model.values.mark_saved(name, parameter)
 
 
-def _effective_gradients(
-    held: list[tuple[Tensor, Tensor]], rule: Rule, group: Group
-) -> list[Tensor]:
-    """Applies the options that the servers' rule lacks, given the parameters
-    and their gradients."""
-    grads = [grad for _, grad in held]
-    if group.get("maximize"):
-        foreach.scale(grads := foreach.clone(grads), -1)
-    if factor := decay.coupled(rule.name, group):
-        add = functools.partial(private.foreach_add, alpha=factor)
-        grads = foreach.apply(add, grads, [p.detach() for p, _ in held])
-    return grads
+def _is_wanted(name: str, parameter: Tensor, frozen: Collection[str]) -> bool:
+    is_trained = parameter.requires_grad or parameter.grad is not None
+    return (is_trained or name in frozen) and parameter.numel() > 0
 
 
 def _assign_changed(changed: Changed) -> None:

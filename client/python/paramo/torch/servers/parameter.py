@@ -52,6 +52,10 @@ class RemoteParameter:
         return tensor
 
     @property
+    def compressor(self) -> Any:
+        return self._dense._compressors.get(self._key)
+
+    @property
     def info(self) -> Any:
         return self.tensor.info
 
@@ -103,9 +107,6 @@ class RemoteParameter:
     def set_residual(self, residual: Tensor | None) -> None:
         value = torch.zeros_like(self.base) if residual is None else residual
         self._dense.set_residuals(self._arrays(value.cpu()))
-
-    def push_part(self, grad: Tensor, lr_scale: float) -> Any:
-        return self._dense._push_parts(self._arrays(grad), lr_scale)[0]
 
     def _arrays(self, host: Tensor) -> dict[str, Any]:
         return _named_array(self._key, host)
@@ -159,17 +160,19 @@ def _named_array(key: str, host: Tensor) -> dict[str, Any]:
 
 def find_modified(remotes: Iterable[RemoteParameter]) -> set[RemoteParameter]:
     """Returns those that differ from their base, after one wait per device."""
-    found = set()
+    on_host = []
     by_device: dict[torch.device, list[RemoteParameter]] = {}
     for remote in remotes:
-        device = remote.parameter.device
-        if remote.base.device != device:
-            remote.base = remote.base.to(device)
-        if device != transfer.CPU:
-            by_device.setdefault(device, []).append(remote)
-        # Tensor.equal is not vectorized.
-        elif (remote.local().numpy() != remote.base.numpy()).any():
-            found.add(remote)
+        if remote.parameter.is_cpu and remote.base.is_cpu:
+            on_host.append(remote)
+            continue
+        remote.base = remote.base.to(device := remote.parameter.device)
+        by_device.setdefault(device, []).append(remote)
+    indices = _core.find_different(  # `Tensor.equal` is not vectorized
+        [x.parameter.float().numpy(force=True) for x in on_host],
+        [x.base.numpy() for x in on_host],
+    )
+    found = {on_host[i] for i in indices}
     for own in by_device.values():
         distances = private.foreach_norm(
             private.foreach_add(

@@ -45,7 +45,7 @@ class Call:
     unread: the arguments that are still on a device.
     arguments: their copy on the host, which also gets the rows.
     lookups: those that have given it its rows.
-    pull: sets `is_pulled`, or `error` if the rows will never arrive.
+    pull: sets `lookups`, or `error` if the rows will never arrive.
     """
 
     arguments: _core.TableCall
@@ -53,7 +53,6 @@ class Call:
     unread: Mapping[str, Any] | None = None
     pull: Callable[[], None] | None = None
     lookups: Any = None
-    is_pulled = False
     error: Exception | None = None
 
     def __init__(
@@ -128,7 +127,7 @@ class Call:
 def wait_for_rows(calls: Sequence[Call]) -> None:
     """Raises the error of a call whose rows will never arrive."""
     for call in calls:
-        if not call.is_pulled:
+        if call.lookups is None:
             if call.error is None and call.pull is not None:
                 call.pull()
             if call.error is not None:

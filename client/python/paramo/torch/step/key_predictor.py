@@ -4,18 +4,23 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor, nn
 
+from paramo import _core
+from paramo.cluster import Cluster
+from paramo.internal import Link
 from paramo.torch.messages import invalid
 from paramo.torch.step import batch_tensors, key_sources
 from paramo.torch.step.batch_tensors import Named
 from paramo.torch.step.calls import Integers
 from paramo.torch.step.dry_run import DryRun, LookupsOf
+from paramo.torch.step.expected import Expected, Key
 from paramo.torch.step.inputs import check_keys, host_integers
 from paramo.torch.step.key_sources import Constant, KeySource
+from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.misses import Misses
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import jagged
@@ -23,9 +28,7 @@ from paramo.torch.tensor import jagged
 # The inputs of a batch's lookups, by embedding module.
 KeysOf = Callable[[Any], Mapping[nn.Module, Tensor | list[Tensor]]]
 # By table and identity of the source.
-Sources = dict[tuple[Rows, int], KeySource]
-# The ids of one expected lookup; they may share the batch's memory.
-Predicted = tuple[Rows, KeySource | None, Integers]
+Sources = dict[Key, KeySource]
 
 # Of a step that accumulates gradients, so many batches are read ahead.
 STEP_BATCHES_MAX = 64
@@ -40,12 +43,28 @@ _LOOKUPS_ADVICE = (
 )
 
 
+class Prediction(NamedTuple):
+    """The planned lookups of one batch."""
+
+    expected: Expected
+    lookups: Lookups
+
+    def has_table(self, rows: Rows) -> bool:
+        own = (i for i, x in enumerate(self.lookups.tables) if x is rows)
+        return any(map(self.lookups.native.has_lookup, own))
+
+
 class KeyPredictor:
     """Attributes:
+    native: plans and pulls the expected lookups.
     takes_lists: each item of the loop is a list of batches.
     """
 
-    def __init__(self, keys: KeysOf | None, lookups: LookupsOf | None) -> None:
+    def __init__(
+        self, cluster: Cluster, keys: KeysOf | None, lookups: LookupsOf | None
+    ) -> None:
+        self.native = _core.Lookahead(Link(cluster).native)
+        self._expected = Expected([], None)
         # Lists the lookups of a batch, unless they must be learned.
         self._inputs: Callable[[Any], list[tuple[Rows, Tensor]]] | None = None
         advice = f"If the model computes its keys, {KEYS_HINT}"
@@ -81,27 +100,37 @@ class KeyPredictor:
         self._earlier = self.sources
         self._sources = {}
 
-    def predict(self, batch: Any) -> list[Predicted]:
-        if self._inputs is not None:
+    def predict(self, batch: Any, on_thread: bool, keep: int) -> Prediction:
+        """Takes the options of the native `Lookahead.plan`."""
+        if self._inputs is None:
+            sources = self.sources
+            expected = self._expect(list(sources), list(sources.values()))
+            arrays = expected.arrays(batch_tensors.named_tensors(batch))
+        else:
             named = [
                 x
                 for each in (batch if self.takes_lists else [batch])
                 for x in self._inputs(each)
             ]
+            keys = [(rows, i) for i, (rows, _) in enumerate(named)]
+            expected = self._expect(keys, None)
             arrays = host_integers([ids for _, ids in named])
-            return [(x[0], None, arrays[i]) for i, x in enumerate(named)]
-        tensors = batch_tensors.named_tensors(batch)
-        paths = key_sources.paths_of(self.sources.values(), tensors)
-        arrays = host_integers([tensors[path] for path in paths])
-        hosts = {**tensors, **dict(zip(paths, arrays, strict=True))}
-        return [
-            (rows, source, ids)
-            for (rows, _), source in self.sources.items()
-            if (ids := source.keys(hosts)) is not None
-        ]
+        native = self.native.plan(arrays, on_thread, keep)
+        return Prediction(expected, Lookups(native, expected.distinct))
 
-    def note(self, rows: Rows, source: KeySource) -> None:
-        self._sources[rows, id(source)] = source
+    def is_current(self, prediction: Prediction | None) -> bool:
+        """Returns whether it has all known sources, and the present tables."""
+        if prediction is None:
+            return False
+        expected = prediction.expected
+        keys = list(self.sources)
+        is_whole = keys == expected.keys or set(keys) <= set(expected.keys)
+        return is_whole and expected.has_current_tables()
+
+    def note_hits(self, prediction: Prediction, found: list[int]) -> None:
+        """Takes the result of `Lookups.serve`."""
+        if items := prediction.expected.items:
+            self._sources.update([items[i] for i in found if i >= 0])
 
     def learn(self, rows: Rows, keys: Integers) -> None:
         """Takes a lookup of the current batch that was not predicted."""
@@ -125,7 +154,18 @@ class KeyPredictor:
         )
         found = filter(None, (key_sources.find(x, ids) for x in batches))
         source = next(known, None) or next(found, None)
-        self.note(rows, source or Constant(keys))
+        source = source or Constant(keys)
+        self._sources[rows, id(source)] = source
+
+    def _expect(
+        self, keys: list[Key], sources: list[KeySource] | None
+    ) -> Expected:
+        expected = self._expected
+        if keys != expected.keys or not expected.has_current_tables():
+            expected = Expected(keys, sources)
+            self.native.expect(expected.lookups)
+            self._expected = expected
+        return expected
 
 
 def _named_inputs(named: Any) -> Iterator[tuple[Rows, Tensor]]:

@@ -6,7 +6,7 @@ passes, so a wrong prediction costs a round trip and never changes a result.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 import torch
@@ -63,13 +63,6 @@ class Constant(NamedTuple):
 
 
 KeySource = Slice | Constant
-
-
-def paths_of(sources: Iterable[KeySource], tensors: Named) -> list[Path]:
-    """Returns those of the tensors that the sources read."""
-    slices = {(x.path, x.place): x for x in sources if type(x) is Slice}
-    paths = [x.path_in(tensors) for x in slices.values()]
-    return [x for x in dict.fromkeys(paths) if x is not None]
 
 
 def predicts(source: KeySource, tensors: Named, ids: Tensor) -> bool:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import weakref
+from collections.abc import Sequence
 
 from paramo.torch.messages import say, warn
+from paramo.torch.step.calls import Call
 from paramo.torch.table.rows import Rows
 
 _MISSES_MAX = 4  # batches in a row
@@ -21,44 +23,47 @@ class Misses:
 
     def __init__(self, advice: str) -> None:
         self._advice = advice
-        self._served: dict[Rows, bool] = {}  # in the current batch
-        self._mispredicted: set[Rows] = set()  # in the current batch
+        # The current batch's tables with a miss, and whether it was predicted.
+        self._missed: dict[Rows, bool] = {}
+        self._hit: set[Rows] = set()  # in the current batch, if any has waited
         self._wrong: dict[Rows, int] = {}  # batches in a row
         self._waits: dict[Rows, int] = {}  # in a row, of those with the table
 
     def is_hopeless(self, rows: Rows) -> bool:
         return self._wrong.get(rows, 0) >= _MISSES_MAX
 
-    def note_hits(self, tables: list[Rows]) -> None:
-        self._served = dict.fromkeys(tables, True) | self._served
+    def note_hits(self, calls: Sequence[Call]) -> None:
+        """Takes calls of which some may still lack their rows."""
+        if self._waits:
+            self._hit.update([x.rows for x in calls if x.lookups])
 
     def note_miss(self, rows: Rows, was_predicted: bool) -> None:
-        self._served[rows] = False
-        if was_predicted:
-            self._mispredicted.add(rows)
+        self._missed[rows] = was_predicted or self._missed.get(rows, False)
 
     def end_batch(self, was_prefetched: bool) -> None:
-        served = self._served
-        self._served = {}
-        mispredicted = self._mispredicted
-        self._mispredicted = set()
+        if not (self._missed or self._hit or self._wrong):
+            return
+        missed, self._missed = self._missed, {}
+        hit, self._hit = self._hit, set()
+        mispredicted = [rows for rows in missed if missed[rows]]
         if was_prefetched:
             self._wrong = {
                 rows: count
                 for rows, count in self._wrong.items()
-                if count >= _MISSES_MAX or rows in mispredicted
+                if count >= _MISSES_MAX or missed.get(rows)
             }
         for rows in mispredicted:
             self._wrong[rows] = self._wrong.get(rows, 0) + 1
         if wrong := [x for x in mispredicted if self._wrong[x] == _MISSES_MAX]:
             warn(self._report(wrong))
-        unpredicted = []
-        for rows in served if was_prefetched else ():
-            waits = 0 if served[rows] else self._waits.get(rows, 0) + 1
-            self._waits[rows] = waits
-            if waits > _MISSES_MAX and rows not in _reported:
-                unpredicted.append(rows)
-        if unpredicted:
+        if not was_prefetched:
+            return
+        for rows in hit - missed.keys():
+            self._waits.pop(rows, None)
+        for rows in missed:
+            self._waits[rows] = self._waits.get(rows, 0) + 1
+        late = [x for x in missed if self._waits[x] > _MISSES_MAX]
+        if unpredicted := [x for x in late if x not in _reported]:
             say(self._report(unpredicted))
 
     def _report(self, tables: list[Rows]) -> str:

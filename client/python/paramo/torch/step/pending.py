@@ -6,10 +6,13 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
+from paramo import _core
 from paramo._core import fault_point
+from paramo.cluster import _ack
+from paramo.connection import Ack
 from paramo.errors import ParamoError
-from paramo.futures import PushPull
 from paramo.internal import Membership
+from paramo.step_meter import Phase, StepMeter
 from paramo.torch.step.lookup import Lookups
 
 
@@ -18,10 +21,11 @@ class PendingStep:
     """Holds a step's push and its pulls.
 
     Attributes:
-        parts: of the push, until it is sent.
+        call: has the push's arrays, and later its results.
         dense: the memory of the dense layers' pull, if there is one.
-        token: of the membership for which the parts were made.
-        call: None before it is sent, or if Ctrl-C came while it was being sent.
+        token: of the membership for which the push was made.
+        is_started: false if Ctrl-C came while the step was being sent.
+        ack: the response to the push, once it has been taken.
         rejection: why it has no gradients.
         is_refused: the rejection is a lack of room. The step does not count,
             because it may succeed later.
@@ -33,34 +37,49 @@ class PendingStep:
     number: int
     member: Membership | None
     token: object
-    parts: list[Any]
+    call: _core.PendingStep
     examples: int
     loss: float | None
     dense: Any
     lookups: list[Lookups]
     staleness: int
     timeout: float | None
+    meter: StepMeter | None = None
     clock: int = 0
     is_sent: bool = False
-    call: PushPull | None = None
+    is_started: bool = False
+    ack: Ack | None = None
     error: ParamoError | None = None
     rejection: ParamoError | None = None
     is_refused: bool = False
     is_late: bool = False
     _due: float | None = None
 
-    @property
-    def is_acknowledged(self) -> bool:
-        return self.call is not None and self.call.acknowledged
+    def discard(self) -> None:
+        """Leaves an unsent push nothing but the end of the job's step."""
+        self.call.clear()
+        self.examples = 0
+
+    def wait_for_push(self) -> Ack:
+        if self.ack is None:
+            with Phase(self.meter, "push"):
+                self.ack = _ack(self.call.wait_for_push(), self.clock)
+        return self.ack
+
+    def wait_for_pulls(self) -> None:
+        """Follows `wait_for_push`."""
+        if self.call.is_over():  # there is no wait to time
+            return self.call.wait_for_pull()
+        with Phase(self.meter, "pull"):
+            self.call.wait_for_pull()
 
     def acknowledge(self) -> bool:
         """Waits for the response to the push, unless staleness allows it to
         come later. Returns False if a shard has certainly not taken the push.
         `Steps.finish` raises errors."""
-        assert self.call is not None
         try:
             if not self.staleness:
-                self.call.ack()
+                self.wait_for_push()
         except ParamoError as failed:
             self.error = failed
         fault_point("run.step.acknowledged")
@@ -71,9 +90,9 @@ class PendingStep:
     def is_answered(self, timeout: float) -> bool:
         """Waits for the response. All calls share `timeout` seconds, until
         `restart_timer` is called."""
-        assert self.call is not None
         self._due = self._due or time.monotonic() + timeout
-        is_answered = self.call.is_answered(self._due - time.monotonic())
+        with Phase(self.meter, "push"):
+            is_answered = self.call.is_answered(self._due - time.monotonic())
         self.is_late |= not is_answered
         return is_answered
 

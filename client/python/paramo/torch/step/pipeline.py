@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import bisect
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-import numpy as np
 from torch.optim import Optimizer
 
+from paramo import _core
 from paramo.cluster import Cluster
-from paramo.errors import InvalidArgument, ParamoError, ResourceExhausted
+from paramo.errors import ParamoError, ResourceExhausted
 from paramo.internal import Link
 from paramo.torch.messages import rejected_gradient
 from paramo.torch.registry import registry
@@ -62,6 +61,9 @@ class Pipeline:
         self.steps = Steps(cluster)
         self.dense: Any = None
         self.is_sending = False
+        self._native = Link(cluster).native
+        self._plan = _core.StepPlan({}, [])
+        self._planned: tuple[Any, Any] = None, None  # its arguments
 
     def open(self, name: str) -> None:
         """Makes it known to its connection's modules."""
@@ -102,27 +104,25 @@ class Pipeline:
         dense = self.dense
         pushes = self._shared.pushes
         self.steps.settle()  # a timeout must not leave the batch marked
-        parts = pushes.before_push(self, push.counts) if pushes else []
+        receipts = pushes.before_push(self, push.counts) if pushes else []
+        overlaps = self.steps.staleness > 0
+        call = _core.PendingStep(self._native, receipts, overlaps)
         examples = push.examples
         rejection: ParamoError | None = None
         refusal: ParamoError | None = None
         if push.has_gradients:
-            grads = self.tables.push_parts()
-            grads += dense.push_parts() if dense else []
-            if rejection := _check_finite(grads):
+            if name := self._add_gradients(call):
+                what = f"the gradient of table {name}"
+                rejection = rejected_gradient(what, name)
+            elif refusal := _admit(call):
+                call.clear()  # the batch is not trained
+            if rejection or refusal:
                 examples = 0
-                grads = []
                 self._forget_step_counts()
-            elif refusal := _admit(self.cluster, grads):
-                examples = 0
-                grads = []
-                parts = []  # the batch is not trained
-                self._forget_step_counts()
-            parts += grads
         pull = dense.plan_pull() if dense else None
         self.is_sending = True
         try:
-            pending = self.steps.prepare(parts, pull, examples, loss)
+            pending = self.steps.prepare(call, pull, examples, loss)
         finally:
             self.is_sending = False
         pending.rejection = rejection or refusal
@@ -131,36 +131,35 @@ class Pipeline:
 
     def discard(self, pending: PendingStep) -> None:
         """Leaves a prepared push nothing but the end of the job's step."""
-        pending.parts = []
-        pending.examples = 0
+        pending.discard()
         self._forget_step_counts()
 
     def mark_sent(self) -> None:
         for rows in self.tables.adopted:  # the program may never zero them
             rows.gradient.handle.mark_sent()
 
+    def _add_gradients(self, call: _core.PendingStep) -> str | None:
+        """Returns the name of a table whose gradient is not finite."""
+        tables = self.tables.push_plan
+        rows = tables.collect()
+        dense = self.dense.push if self.dense else None
+        grads, rates = dense.collect() if dense else ([], [])
+        tensors = dense and dense.tensors
+        planned = self._planned
+        if planned[0] is not tables.rates_of or planned[1] is not tensors:
+            self._plan = _core.StepPlan(tables.rates_of, tensors or [])
+            self._planned = tables.rates_of, tensors
+        return self._plan.add_gradients(call, *rows, grads, rates)
+
     def _forget_step_counts(self) -> None:
         for rows in self.tables.groups():
             rows.pusher.step_count.forget()
 
 
-def _check_finite(parts: list[Any]) -> InvalidArgument | None:
-    """Checks all parts, because a server would refuse only its own."""
-    for table, keys, values, *_ in parts:
-        if not (is_finite := np.isfinite(values)).all():
-            if table is None:  # a group
-                row = is_finite.all(1).argmin()
-                name = keys.name(bisect.bisect(keys.bounds(), row) - 1)
-            else:
-                name = table.info["name"]
-            return rejected_gradient(f"the gradient of table {name}", name)
-    return None
-
-
-def _admit(cluster: Cluster, parts: list[Any]) -> ParamoError | None:
+def _admit(call: _core.PendingStep) -> ParamoError | None:
     """Returns the error of a step for which the servers have no room."""
     try:
-        Link(cluster).native.admit_step(parts)
+        call.admit()
     except ResourceExhausted as refusal:
         return refusal
     return None

@@ -20,11 +20,11 @@ from paramo.torch.registry import registry
 from paramo.torch.step import accelerated
 from paramo.torch.step.calls import Call
 from paramo.torch.step.dry_run import LookupsOf as LookupsOf
-from paramo.torch.step.early_pulls import EarlyPulls
 from paramo.torch.step.key_predictor import (
     KEYS_HINT,
     STEP_BATCHES_MAX,
     KeyPredictor,
+    Prediction,
 )
 from paramo.torch.step.key_predictor import KeysOf as KeysOf
 from paramo.torch.step.lookup import Lookups
@@ -36,37 +36,13 @@ from paramo.torch.table.rows import Rows
 T = TypeVar("T")
 
 
-class _Prediction:
-    """The expected lookups of one batch; `options` as for `Lookups`."""
-
-    def __init__(
-        self,
-        cluster: Cluster,
-        predictor: KeyPredictor,
-        batch: Any,
-        **options: Any,
-    ) -> None:
-        found = predictor.predict(batch)
-        self._known = set(predictor.sources)
-        self.sources = [source for _, source, _ in found]  # of each lookup
-        wanted = [(x, x.table or x.source(), ids) for x, _, ids in found]
-        self.lookups = Lookups(cluster, wanted, **(options if found else {}))
-
-    def is_current(self, predictor: KeyPredictor) -> bool:
-        return predictor.sources.keys() <= self._known and not [
-            rows
-            for rows, table in self.lookups.tables
-            if table is not (rows.table or rows.source())
-        ]
-
-
 @dataclass
 class _Batch:
     value: Any
     state: Any = None  # the loader's, before it read this batch
     is_near: bool = False  # its rows have been requested
     step: int = 0  # that pulled its lookups; 0: none
-    prediction: _Prediction | None = None
+    prediction: Prediction | None = None
     ends: Any = None  # the loader of Accelerate whose last batch this is
 
 
@@ -157,7 +133,7 @@ def prefetched(
         )
 
     def start(batches: Iterable[Any]) -> Prefetcher:
-        predictor = KeyPredictor(keys, lookups)
+        predictor = KeyPredictor(cluster, keys, lookups)
         return Prefetcher(cluster, steps, batches, staleness, predictor)
 
     return PrefetchedLoader(loader, start)
@@ -168,7 +144,7 @@ class Prefetcher:
 
     While the loop computes a batch, a thread plans the next one's lookups and
     pulls their rows. The step then fetches the rows that have changed since,
-    and those of the tables that `EarlyPulls` has left out.
+    and those of the tables that the native `Lookahead` has left out.
     `ReadOrder` may leave the reading to the step, or to the loop itself.
 
     Every planned batch is announced to the servers. If they report evicted
@@ -195,7 +171,8 @@ class Prefetcher:
         self._is_outdated = False  # another thread has changed rows
         self._cluster = cluster
         self._steps = steps
-        self._early = EarlyPulls(cluster)
+        self._link = Link(cluster)
+        self._shared = registry(cluster)
         self._loader: Iterator[Any] | None = iter(loader)
         self._save = getattr(loader, "state_dict", None)
         self._error: Exception | None = None  # of the loader
@@ -205,7 +182,7 @@ class Prefetcher:
         self._coming: deque[_Batch] = deque()
         self._current = self._newest = _Batch(None)
         self._is_used = True  # a lookup or a step has followed `_current`
-        self._held: list[_Prediction] = []  # of the batches taken with it
+        self._held: list[Prediction] = []  # of the batches taken with it
         self._has_accelerate = "accelerate" in sys.modules
 
     @property
@@ -276,15 +253,12 @@ class Prefetcher:
             age = step + index // each - batch.step  # when it is used
             if batch.step and age <= self.staleness:
                 continue
-            if (
-                batch.step
-                or not batch.prediction
-                or not batch.prediction.is_current(self.predictor)
-            ):
+            if batch.step or not self.predictor.is_current(batch.prediction):
                 self._finish_early(batch)
                 batch.prediction = self._predict(batch)
             batch.step = step
             batch.is_near = True
+            assert batch.prediction
             lookups.append(batch.prediction.lookups)
         return lookups
 
@@ -293,23 +267,18 @@ class Prefetcher:
         self._is_used = True
         predictor = self.predictor
         missing = calls
-        predicted: set[Rows] = set()
-        for prediction in self._with_rows():
-            lookups = prediction.lookups
-            predicted |= {rows for rows, _ in lookups.tables}
-            if not (missing and lookups.arrived):
-                continue
-            sources = prediction.sources
-            found = lookups.serve(missing)
-            for call, index in zip(missing, found, strict=True):
-                if index >= 0 and (source := sources[index]) is not None:
-                    predictor.note(call.rows, source)
-            missing = [x for x in missing if not x.is_pulled]
-        predictor.misses.note_hits([x.rows for x in calls if x.is_pulled])
+        predictions = self._with_rows()
+        for prediction in predictions:
+            if missing and prediction.lookups.arrived:
+                found = prediction.lookups.serve(missing)
+                predictor.note_hits(prediction, found)
+                missing = [x for x in missing if x.lookups is None]
+        predictor.misses.note_hits(calls)
         for call in missing:
-            self._note_miss(call, call.rows in predicted)
+            was_predicted = any(x.has_table(call.rows) for x in predictions)
+            self._note_miss(call, was_predicted)
 
-    def _with_rows(self) -> list[_Prediction]:
+    def _with_rows(self) -> list[Prediction]:
         """Returns those of the taken batches whose rows a step has pulled."""
         if self._is_outdated:
             return []
@@ -332,7 +301,7 @@ class Prefetcher:
             self._drop_rows()
 
     def trains(self, rows: Rows) -> bool:
-        pipelines = list(registry(self._cluster).pipelines)
+        pipelines = list(self._shared.pipelines)
         own = [x.tables for x in pipelines if x.steps is self._steps]
         return rows.owner() in own
 
@@ -368,15 +337,14 @@ class Prefetcher:
             if batch.is_near:
                 continue
             batch.is_near = True
-            if not (
-                batch.prediction and batch.prediction.is_current(self.predictor)
-            ):
+            if not self.predictor.is_current(batch.prediction):
                 batch.prediction = self._predict(batch, on_thread=True)
-            if not self.staleness:
-                self._early.start(batch.prediction.lookups)
+            if batch.prediction and not self.staleness:
+                native = batch.prediction.lookups.native
+                self.predictor.native.pull_early(native)
         far = self._near + FAR_BATCHES
         if self.order.allows_far(far) and _core.announcing_helps(
-            Link(self._cluster).native
+            self._link.native
         ):
             for batch in self._read_ahead(far):
                 # The batch's own turn raises the function's error again.
@@ -385,27 +353,22 @@ class Prefetcher:
 
     def _finish_early(self, batch: _Batch) -> None:
         if batch.prediction:
-            self._early.finish(batch.prediction.lookups)
+            lookups = batch.prediction.lookups
+            self.predictor.native.finish(lookups.native, lookups.arrived)
 
     @property
     def _near(self) -> int:
         """The number of coming batches whose rows are pulled."""
         return self._step_batches * (self.staleness + 1)
 
-    def _predict(self, batch: _Batch, on_thread: bool = False) -> _Prediction:
+    def _predict(self, batch: _Batch, on_thread: bool = False) -> Prediction:
         # A backup applies a step about one step after its primary.
         keep = self._near + FAR_BATCHES + 2 * self._step_batches
-        return _Prediction(
-            self._cluster,
-            self.predictor,
-            batch.value,
-            on_thread=on_thread,
-            keep=keep,
-        )
+        return self.predictor.predict(batch.value, on_thread, keep)
 
     def _is_outside_batches(self) -> bool:
-        member = Link(self._cluster).member
-        pushes = registry(self._cluster).pushes
+        member = self._link.member
+        pushes = self._shared.pushes
         return bool(member and member.holds_batch) or bool(
             pushes and pushes.is_in_loop and not self.is_inner
         )

@@ -17,30 +17,53 @@ from paramo.table import Table
 from paramo.torch.messages import warn
 from paramo.torch.table import decay, gradient, translate
 from paramo.torch.table.accumulate import Sparse
-from paramo.torch.table.pusher import push_part
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.sparse_adam import StepCount
-from paramo.torch.table.translate import Group, key_array
+from paramo.torch.table.translate import Group, array, key_array
 from paramo.torch.table.twins import Twins
 from paramo.torch.tensor import transfer
+
+
+class OptionWatch:
+    """Notices a change of any option of some parameter groups but the rate."""
+
+    def __init__(self, groups: list[Group]) -> None:
+        self._groups = groups
+        self._accepted: list[list[Any]] | None = None
+
+    def have_changed(self) -> bool:
+        return self._read() != self._accepted
+
+    def accept(self) -> None:
+        self._accepted = copy.deepcopy(self._read())
+
+    def _read(self) -> list[list[Any]]:
+        names = translate.RULE_OPTIONS
+        return [list(map(group.get, names)) for group in self._groups]
+
+
+class RowGradients(NamedTuple):
+    """Holds the tables' arguments of the native `StepPlan.add_gradients`."""
+
+    groups: list[Any]
+    rates: list[float]
+    parts: list[Any]
 
 
 class _Decision(NamedTuple):
     """Describes how each step pushes one table.
 
     Attributes:
-        rate: the key of the function that gives the factor on the table's rate.
+        rate: the index of the factor on the table's rate.
         adjust: applies the options that the servers' rule lacks. The function
             takes the gradient, and the rows if `decays` is true.
         decays: the worker must add weight decay to the gradient.
-        counts: the table needs the step count of SparseAdam.
     """
 
     table: Table
-    rate: Any
+    rate: int
     adjust: Callable[[Tensor, Any], Tensor] | None
     decays: bool
-    counts: bool
 
 
 class PushPlan:
@@ -52,6 +75,9 @@ class PushPlan:
     Args:
         tables: maps tables of one connection to their parameter groups. The
             caller makes a new plan if the tables, rules or moments change.
+
+    Attributes:
+        rates_of: the argument of the native `StepPlan`. A change replaces it.
     """
 
     def __init__(
@@ -62,7 +88,8 @@ class PushPlan:
         self._tables = list(tables)
         self._gradients = [rows.gradient for rows in tables]
         rulers = [x.pusher.ruled_by(optimizer, tables[x]) for x in tables]
-        self._watched = list({id(x[1]): x[1] for x in rulers if x}.values())
+        watched = {id(x[1]): x[1] for x in rulers if x}
+        self._options = OptionWatch(list(watched.values()))
         # These tables have their own optimizers, which the caller does not see.
         self._followers = {
             i for i, x in enumerate(rulers) if x and x[0] is not optimizer
@@ -71,43 +98,42 @@ class PushPlan:
             i for i, x in enumerate(tables) if x.pusher.has_sparse_adam
         }
         self._twins = Twins(optimizer, tables)
-        self._options: list[list[Any]] | None = None
-        self._decisions: dict[int, _Decision] = {}
-        self._rates: dict[Any, Callable[[], float]] = {}
-        self._scales = translate.Scales()
+        self._forget_decisions()
 
-    def parts(self) -> list[Any]:
-        """Returns the push's parts, after one download of all gradients."""
-        self._check_options()
+    def collect(self) -> RowGradients:
+        """Downloads all gradients in one copy."""
+        if self._options.have_changed():
+            for rows in self._tables:  # a frozen table never gets a push
+                rows.write_check.check_step()
+            self._options.accept()
+            self._forget_decisions()
         for rows in self._twins.merge():
             rows.note_push()
         self._separate()
         groups, singles = gradient.collect(self._gradients)
-        grouped = [i for _, positions in groups for i in positions]
-        factors, counters = self._begin_step([*grouped, *singles])
-        if skipped := self._counting - factors.keys():
+        positions = [i for _, own in groups for i in own] + list(singles)
+        rates, counters = self._begin_step(positions)
+        if self._counting:
+            skipped = self._counting.difference(positions)
             counters += self._count_zero_gradients(sorted(skipped))
         hosts = transfer.download_all(
             [x.values for x, _ in groups] + [x[1] for x in singles.values()]
         )
-        parts = [
-            (None, x.plans, x.lend(host), [factors[i] for i in own])
-            for (x, own), host in zip(groups, hosts, strict=False)
-        ]
-        pairs = zip(singles.items(), hosts[len(groups) :], strict=True)
-        own_grads = {i: (keys, host) for (i, (keys, _)), host in pairs}
-        return parts + self._single_parts(own_grads, factors) + counters
+        pairs = zip(groups, hosts, strict=False)
+        planned = [(x.plans, x.lend(host)) for (x, _), host in pairs]
+        result = RowGradients(planned, rates, [])
+        if singles:
+            own = zip(singles.items(), hosts[len(groups) :], strict=True)
+            self._add_singles({i: (x[0], y) for (i, x), y in own}, result)
+        result.parts.extend(counters)
+        return result
 
-    def _check_options(self) -> None:
-        names = translate.RULE_OPTIONS
-        options = [list(map(group.get, names)) for group in self._watched]
-        if options != self._options:
-            for rows in self._tables:  # a frozen table never gets a push
-                rows.write_check.check_step()
-            self._options = copy.deepcopy(options)
-            self._decisions = {}
-            self._rates = {}
-            self._scales = translate.Scales()
+    def _forget_decisions(self) -> None:
+        self._decisions: dict[int, _Decision] = {}
+        self.rates_of: dict[int, int] = {}
+        self._rates: list[Callable[[], float]] = []
+        self._rate_indices: dict[Any, int] = {}
+        self._scales = translate.Scales()
 
     def _separate(self) -> None:
         """Takes a table out of its group if the table needs its own part."""
@@ -121,8 +147,8 @@ class PushPlan:
 
     def _begin_step(
         self, positions: list[int]
-    ) -> tuple[dict[int, float], list[Any]]:
-        """Returns the factor on each table's rate, and the parts that count
+    ) -> tuple[list[float], list[Any]]:
+        """Returns the factors on the tables' rates, and the parts that count
         the steps of SparseAdam."""
         decisions = self._decisions
         tables = self._tables
@@ -132,21 +158,17 @@ class PushPlan:
             elif i in self._followers:
                 self._check_state(tables[i])
             tables[i].note_push()
-        rates = {key: rate() for key, rate in self._rates.items()}
-        factors = {i: rates[decisions[i].rate] for i in positions}
-        counts = {
-            i: tables[i].pusher.step_count
-            for i in positions
-            if decisions[i].counts
-        }
+        rates = [rate() for rate in self._rates]
         counters = []
-        if counts:
-            StepCount.refresh(list(counts.values()))
-        for i, count in counts.items():
-            correction, part = count.advance(decisions[i].table)
-            factors[i] *= correction
-            counters.append(part)
-        return factors, counters
+        if self._counting:
+            own = [i for i in positions if i in self._counting]
+            counts = [tables[i].pusher.step_count for i in own]
+            StepCount.refresh(counts)
+            for i, count in zip(own, counts, strict=True):
+                correction, part = count.advance(decisions[i].table)
+                rates[decisions[i].rate] *= correction
+                counters.append(part)
+        return rates, counters
 
     def _count_zero_gradients(self, positions: list[int]) -> list[Any]:
         """SparseAdam also counts a step in which a gradient is zero but not
@@ -159,25 +181,28 @@ class PushPlan:
                 parts.append(rows.pusher.step_count.advance(rows.source())[1])
         return parts
 
-    def _single_parts(
-        self, grads: Mapping[int, Sparse], factors: Mapping[int, float]
-    ) -> list[Any]:
+    def _add_singles(
+        self, grads: Mapping[int, Sparse], result: RowGradients
+    ) -> None:
+        """Adds the tables that are in no group. Each reuses the plan of its
+        lookups if that fits."""
         decisions = self._decisions
         tables = self._tables
         weights = _pull(
             {tables[i]: x[0] for i, x in grads.items() if decisions[i].decays}
         )
-        parts = []
         for i, (keys, grad) in grads.items():
             rows = tables[i]
-            decision = decisions[i]
-            if decision.adjust:
-                grad = decision.adjust(grad, weights.get(rows))
-            planned = rows.gradient.handle.planned
-            parts.append(
-                push_part(decision.table, keys, grad, planned, factors[i])
-            )
-        return parts
+            table, rate, adjust, _ = decisions[i]
+            values = array(adjust(grad, weights.get(rows)) if adjust else grad)
+            own = rows.gradient.handle.planned
+            fits = values.shape == (len(keys), table.dim)
+            if own and own.keys is keys and own.table is table and fits:
+                result.groups.append((own.plans.select([own.member]), values))
+            else:
+                scale = result.rates[rate]
+                part = table._push_part(key_array(keys), values, scale)
+                result.parts.append(part)
 
     def _decide(self, position: int) -> _Decision:
         rows = self._tables[position]
@@ -189,13 +214,14 @@ class PushPlan:
         adjust = None
         decays = pusher.decays(table, self._optimizer, group)
         key: Any
+        factor: Callable[[], float]
         if rule and ruler:
             self._check_state(rows)
             self._scales.of(rule, *ruler)  # raises if the rule has changed
             group = ruler[1]
             rate = rule.params()["lr"]
             key = id(group), rate
-            self._rates[key] = lambda: float(group["lr"]) / rate
+            factor = functools.partial(_rate_over, group, rate)
             if (stored := decay.stored(table)) and decays:
                 _warn_of_partial_decay(rows, stored)
             if decays or group.get("maximize"):
@@ -207,9 +233,14 @@ class PushPlan:
                 )
         else:
             key = id(group), pusher.first_lr, "own"
-            own_scale = functools.partial(pusher.own_scale, rows.name, group)
-            self._rates.setdefault(key, own_scale)
-        decision = _Decision(table, key, adjust, decays, pusher.has_sparse_adam)
+            factor = functools.partial(pusher.own_scale, rows.name, group)
+        if position in self._counting:  # its correction changes the factor
+            key = position
+        index = self._rate_indices.setdefault(key, len(self._rates))
+        if index == len(self._rates):
+            self._rates.append(factor)
+        self.rates_of = self.rates_of | {rows.number: index}
+        decision = _Decision(table, index, adjust, decays)
         self._decisions[position] = decision
         return decision
 
@@ -218,6 +249,10 @@ class PushPlan:
         assert ruler and rows.pusher.rule
         state = ruler[0].state.setdefault(rows.gradient.handle, {})
         rows.checks.check_step(state, rows.pusher.rule, ruler[1])
+
+
+def _rate_over(group: Group, rate: float) -> float:
+    return float(group["lr"]) / rate
 
 
 def _warn_of_partial_decay(rows: Rows, stored: float) -> None:

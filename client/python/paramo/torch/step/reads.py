@@ -10,6 +10,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from paramo import _core
 from paramo.cluster import Cluster
 from paramo.errors import NotFound
 from paramo.internal import Link
@@ -17,7 +18,7 @@ from paramo.torch import private
 from paramo.torch.messages import table_replaced
 from paramo.torch.step import inputs, pooling
 from paramo.torch.step.calls import Call, wait_for_rows
-from paramo.torch.step.lookup import Lookups
+from paramo.torch.step.lookup import Lookups, distinct_tables
 from paramo.torch.step.output import Graph
 from paramo.torch.step.prepared import PreparedOutputs
 from paramo.torch.step.sources import Sources
@@ -66,7 +67,7 @@ class _Unfilled(Joinable):
 
 
 def _fill(candidates: Sequence[_Unfilled]) -> None:
-    own = [x for x in candidates if x.buffer is not None and x.call.is_pulled]
+    own = [x for x in candidates if x.buffer is not None and x.call.lookups]
     if buffers := [x.buffer for x in own]:
         raw_access.allow([x for x in buffers if x.is_cpu])
         pooling.fill([x.call for x in own], buffers)
@@ -149,7 +150,8 @@ class Reads:
             calls = [x.call for x in waiting]
             with transfer.between({x.stream for x in calls}):
                 self._resolve([*calls, *others])
-                _fill([x for x in waiting if x not in skipped])
+                if unfilled := [x for x in waiting if x not in skipped]:
+                    _fill(unfilled)
             self._waiting = []
             self._outputs.end_pass()
 
@@ -171,11 +173,11 @@ class Reads:
         """Gives each call its rows, or an error that concerns it alone."""
         self.raise_deferred()
         inputs.read_all(calls)
-        missing = [x for x in calls if not (x.is_pulled or x.error)]
+        missing = [x for x in calls if not (x.lookups or x.error)]
         if private.backward_pass_id() >= 0:
             missing = self._repeat(missing)
         self.sources.serve(missing)
-        while missing := [x for x in missing if not (x.is_pulled or x.error)]:
+        while missing := [x for x in missing if not (x.lookups or x.error)]:
             try:
                 _pull(missing)
             except NotFound:
@@ -193,14 +195,17 @@ class Reads:
         for ref in self._recent[::-1]:
             if calls and (lookups := ref()):
                 lookups.serve(calls)
-                calls = [x for x in calls if not x.is_pulled]
+                calls = [x for x in calls if not x.lookups]
         return calls
 
 
 def _pull(calls: Sequence[Call]) -> None:
-    cluster = calls[0].rows.cluster
-    lookups = Lookups(cluster, [(x.rows, x.table, x.arguments) for x in calls])
-    Link(cluster).pull([lookups.part()])
+    link = Link(calls[0].rows.cluster)
+    native = _core.Lookups(link.native, [x.arguments for x in calls])
+    lookups = Lookups(
+        native, distinct_tables([(x.rows, x.table) for x in calls])
+    )
+    link.pull([lookups.part()])
     lookups.receive()
     lookups.serve(calls)
 

@@ -8,6 +8,7 @@ import weakref
 from collections import deque
 from typing import Any, Protocol
 
+from paramo import _core
 from paramo._core import fault_point
 from paramo.cluster import Cluster
 from paramo.connection import Ack
@@ -20,6 +21,7 @@ from paramo.errors import (
 )
 from paramo.internal import Link, Membership
 from paramo.job import _loss_value
+from paramo.step_meter import Phase
 from paramo.torch.messages import warn
 from paramo.torch.registry import registry
 from paramo.torch.step.lookup import Lookups
@@ -67,6 +69,7 @@ class Steps:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._link = Link(cluster)
+        self._shared = registry(cluster)
         self._pending: deque[PendingStep] = deque()
         self._ack = _NO_ACK
         self._unreported: Exception | None = None
@@ -100,7 +103,7 @@ class Steps:
             self._reads.settle()
 
     def prepare(
-        self, parts: list[Any], dense: Any, examples: int, loss: Any
+        self, call: _core.PendingStep, dense: Any, examples: int, loss: Any
     ) -> PendingStep:
         """Follows `settle`, and does the rest that may raise an error."""
         ahead = self.lookahead
@@ -109,16 +112,11 @@ class Steps:
         timeout = self.timeout
         if staleness := self.staleness:
             # If this push gave up, the next one's receipts would cover it.
-            if timeout is None and registry(self._cluster).pushes:
+            if timeout is None and self._shared.pushes:
                 timeout = self._link.deadline
             self.lead = max(self.lead, staleness)
             if member is None:
-                self._keep_order(parts)
-            # The program may change its gradients while they are in flight.
-            parts = [
-                (*x[:2], x[2].copy(), *x[3:]) if x[2].flags.writeable else x
-                for x in parts
-            ]
+                self._keep_order(call)
         self.count += 1
         lookups = ahead.plan(self.count) if ahead else []
         if member:
@@ -127,7 +125,7 @@ class Steps:
             self.count,
             member,
             member and member.token,
-            parts,
+            call,
             examples,
             loss,
             dense,
@@ -138,28 +136,24 @@ class Steps:
 
     def send(self, pending: PendingStep) -> None:
         """Pushes its parts, ends the job's step, and starts the pulls."""
-        parts = pending.parts
-        pending.parts = []
         dense = pending.dense
         if member := pending.member:
             if member.token is not pending.token:  # peers train its batches
                 self._warn_of_expiry(member)
-                parts = []
-                pending.examples = 0
+                pending.discard()
             member.weigh(pending.examples)
             pending.clock = member.job.step
             pending.token = member.token
-        pulls = [
-            *(dense.parts() if dense else ()),
-            *(lookup.part() for lookup in pending.lookups),
-        ]
+        pulls = [*dense.parts] if dense else []
+        pulls += map(Lookups.part, pending.lookups)
+        pending.meter = self._link.meter
+        is_kept = pending.timeout is not None
         fault_point("run.step.pushing")
-        with self._reads.lock:
+        with self._reads.lock, Phase(pending.meter, "push"):
             self._pending.append(pending)
             pending.is_sent = True
-            pending.call = self._link.start_step(
-                parts, pulls, pending.timeout is not None, pending.staleness > 0
-            )
+            self._link.start_step(pending.call, pulls, is_kept)
+            pending.is_started = True
         fault_point("run.step.pushed")
 
     def finish(self, pending: PendingStep, counted: int) -> Ack:
@@ -181,7 +175,7 @@ class Steps:
         That call drops a push's timeout if the response has arrived by then.
         """
         is_own = isinstance(error, ParamoError)
-        if not (is_own and self.is_late) or self._pending[0].is_acknowledged:
+        if not (is_own and self.is_late) or self._pending[0].ack:
             self._unreported = self._unreported or error
         self._reads.deferred = self.catch_up
         return self._ack
@@ -202,12 +196,12 @@ class Steps:
                     self._take(pending, pending is sent)
                 except ParamoError as failed:
                     if self.timeout and isinstance(failed, DeadlineExceeded):
-                        if pending.is_acknowledged:  # the next call pulls again
+                        if pending.ack:  # the next call pulls again
                             pending.is_late = True
                             raise
                     self._pending.popleft()
                     if pending.member and pending.outlives(failed):
-                        if not pending.is_acknowledged:
+                        if not pending.ack:
                             self._warn_of_expiry(pending.member)
                         pending.error = None
                         continue
@@ -255,7 +249,7 @@ class Steps:
         def check() -> None:
             for x in late:
                 is_member = x.member is None or x.member.token is x.token
-                if is_member and x.call and not x.call.is_answered(0):
+                if is_member and x.is_started and not x.call.is_answered(0):
                     raise self._timeout_error()
 
         self._unreported = None
@@ -263,22 +257,21 @@ class Steps:
         if late:
             self._pending.clear()
 
-    def _keep_order(self, parts: list[Any]) -> None:
+    def _keep_order(self, call: _core.PendingStep) -> None:
         """Lets the pulls of a small step see the steps before it.
 
         A pull waits for earlier pushes only on the shards that its own push
         reaches. In a job, every push reaches all shards.
         """
-        rows = sum(len(part[2]) for part in parts if part[1] is not None)
-        if rows < _ROWS_PER_SHARD * self._cluster.shards:
+        if call.count_rows() < _ROWS_PER_SHARD * self._cluster.shards:
             for pending in list(self._pending):
                 limit = self._limit(pending)
-                if pending.call and not pending.is_answered(limit):
+                if pending.is_started and not pending.is_answered(limit):
                     return  # `finish` reports the timeout
 
     def _await(self, pending: PendingStep, is_in_step: bool) -> None:
         """Raises DeadlineExceeded if a push without a deadline is late."""
-        if pending.timeout is None or pending.call is None:
+        if pending.timeout is None or not pending.is_started:
             return
         if not pending.is_answered(self._limit(pending)):
             if not is_in_step:  # otherwise the next call reports this timeout
@@ -291,7 +284,7 @@ class Steps:
         return min(timeout, limit) if timeout else math.inf
 
     def _timeout_error(self) -> DeadlineExceeded:
-        restart = f"; or {_RESTART}" if registry(self._cluster).pushes else ""
+        restart = f"; or {_RESTART}" if self._shared.pushes else ""
         return DeadlineExceeded(
             "an earlier step has not reached all shards: "
             + self._link.describe_wait(),
@@ -301,14 +294,14 @@ class Steps:
         )
 
     def _take(self, pending: PendingStep, fresh: bool) -> None:
-        if pending.call is None:
+        if not pending.is_started:
             self._complete(pending)
             return
         if pending.error is not None:
             raise pending.error
-        self._ack = pending.call.ack()
+        self._ack = pending.wait_for_push()
         try:
-            pending.call.wait()
+            pending.wait_for_pulls()
         except DeadlineExceeded:
             if not pending.is_late:
                 raise
@@ -329,7 +322,7 @@ class Steps:
             )
 
     def _warn_of_expiry(self, member: Membership) -> None:
-        if not registry(self._cluster).pushes:
+        if not self._shared.pushes:
             warn(
                 f"this worker's lease in job {member.job.name} expired during "
                 "a push, so the tables may lack one of its batches"
@@ -337,14 +330,14 @@ class Steps:
 
     def _recover(self, pending: PendingStep, error: ParamoError) -> None:
         """Prepares the job and the model for the step after a failed one."""
-        pushes = registry(self._cluster).pushes
+        pushes = self._shared.pushes
         # A shard takes the receipts beside a part that it rejects, and those of
         # the steps that follow.
         is_passed = bool(self._pending) or (
             error.applied == "partly"
             and isinstance(error, (InvalidArgument, NotFound))
         )
-        if pushes and is_passed and not pending.is_acknowledged:
+        if pushes and is_passed and not pending.ack:
             error.hint = "; ".join(filter(None, (error.hint, _LOST)))
         elif error.applied in ("partly", "unknown"):
             times_out = isinstance(error, DeadlineExceeded) and not self.timeout
@@ -356,7 +349,7 @@ class Steps:
         if isinstance(error, refusals) or error.reason == "clock_passed":
             with contextlib.suppress(ParamoError):  # keep the first error
                 self._complete(pending)
-        elif pending.member and pending.call and not pending.is_acknowledged:
+        elif pending.member and pending.is_started and not pending.ack:
             pending.member.begin_step(pending.clock)
 
     def _complete(self, pending: PendingStep) -> None:
@@ -368,6 +361,6 @@ class Steps:
         self._pull_again(pending)
 
     def _pull_again(self, pending: PendingStep) -> None:
-        if pending.dense and (dense := pending.dense.again()).parts():
-            self._link.pull(dense.parts())
+        if pending.dense and (dense := pending.dense.again()).parts:
+            self._link.pull(dense.parts)
             self._accept(dense, fresh=False)

@@ -15,6 +15,7 @@ from paramo.rules import Rule
 from paramo.torch.messages import invalid, needs_distribute
 from paramo.torch.registry import registry
 from paramo.torch.step.listing import Binding, Listing
+from paramo.torch.step.push_plan import PushPlan
 from paramo.torch.table import binding, combined, moments, translate, twins
 from paramo.torch.table.gradient import RowGradient
 from paramo.torch.table.role import Role
@@ -54,9 +55,16 @@ class TableSet:
         self._listing: Listing | None = None
         self._binding: Binding | None = None
 
+    def listing(self) -> Listing:
+        """Returns the same object while the optimizer's parameters stay."""
+        listing = self._listing
+        if not (listing and listing.is_current(self._optimizer, self.adopted)):
+            listing = self._listing = Listing(self._optimizer, self.adopted)
+        return listing
+
     def groups(self) -> dict[Rows, Group]:
         """Returns each table with its parameter group. Do not change it."""
-        return self._list().groups
+        return self.listing().groups
 
     def will_drive(self, rows: Rows) -> bool:
         """Returns whether the table is its own after the next `bind`."""
@@ -101,7 +109,7 @@ class TableSet:
         self._bind(groups)
         for rows in groups:
             self._optimizer.state.get(rows.gradient.handle, {}).clear()
-        self._binding = Binding(self._optimizer, self._list())
+        self._binding = Binding(self._optimizer, self.listing())
 
     def rules(self) -> dict[Rows, Rule]:
         return {
@@ -167,10 +175,11 @@ class TableSet:
     def all_gradients(self) -> list[RowGradient]:
         return [rows.gradient for rows in self.groups()]
 
-    def push_parts(self) -> list[Any]:
+    @property
+    def push_plan(self) -> PushPlan:
         """Follows `bind` in the same step."""
         assert self._binding is not None
-        return self._binding.push.parts()
+        return self._binding.push
 
     def has_unsent(self) -> bool:
         """Whether `close` would discard a gradient of an adopted table."""
@@ -184,17 +193,11 @@ class TableSet:
             self.release(rows, closes=rows.owner() is self)
         self._listing = self._binding = None
 
-    def _list(self) -> Listing:
-        listing = self._listing
-        if not (listing and listing.is_current(self._optimizer, self.adopted)):
-            listing = self._listing = Listing(self._optimizer, self.adopted)
-        return listing
-
     def _is_bound(self) -> bool:
         """Returns whether nothing has changed since the last `bind`."""
         return (
             self._binding is not None
-            and self._binding.is_current(self._list())
+            and self._binding.is_current(self.listing())
             and not [x for x in self._adoptable() if x.owner() is None]
         )
 

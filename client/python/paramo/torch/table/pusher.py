@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-import torch
-from torch import Tensor
 from torch.optim import Optimizer
 
 from paramo.rules import Rule, UncorrectedAdam
 from paramo.table import Table
 from paramo.torch.messages import invalid
 from paramo.torch.table import decay, translate
-from paramo.torch.table.group_gradient import PlannedKeys
 from paramo.torch.table.sparse_adam import StepCount
-from paramo.torch.table.translate import Group, array, key_array
+from paramo.torch.table.translate import Group
 
 
 class Pusher:
@@ -79,18 +74,3 @@ class Pusher:
                 "applies unscaled, such as the final rate of a warm-up",
             )
         return scale
-
-
-def push_part(
-    table: Table,
-    keys: Tensor,
-    grad: Tensor,
-    planned: PlannedKeys | None,
-    scale: float = 1.0,
-) -> Any:
-    """Returns a push of `grad`, which reuses `planned` if that fits."""
-    fits = grad.shape == (len(keys), table.dim) and grad.dtype is torch.float32
-    if planned and planned.keys is keys and planned.table is table and fits:
-        plans = planned.plans.select([planned.member])
-        return None, plans, array(grad.cpu()), [scale]
-    return table._push_part(key_array(keys), array(grad), scale)
