@@ -5,8 +5,8 @@ paramo_library(client/core
     core_close.cc owned_pull.cc
     lifetime/call_arrays.cc lifetime/caller.cc lifetime/client_log.cc
     calls/call.cc calls/errors.cc calls/key_plan.cc calls/parcels.cc calls/part_form.cc
-    calls/pooling.cc calls/recent_splits.cc calls/refresh.cc calls/split.cc
-    calls/wire_request.cc
+    calls/pooling.cc calls/recent_splits.cc calls/refresh.cc calls/shared_keys.cc
+    calls/split.cc calls/wire_request.cc
     delivery/delivery.cc delivery/delivery_reply.cc delivery/delivery_send.cc
     delivery/returned_pulls.cc
     delivery/session.cc

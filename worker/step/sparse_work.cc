@@ -69,7 +69,7 @@ class SparseWork final : public StepWork {
     // On the CPU, rows in the order of their first use save more cache misses
     // than their copy costs.
     const bool reorders = work_.devices != nullptr;
-    input.plans = tables_.Plan(reorders ? &model_ : nullptr, input.keys);
+    input.SetPlans(tables_.Plan(reorders ? &model_ : nullptr, input.keys));
     return uses_ != nullptr ? uses_->Prepare(input) : absl::OkStatus();
   }
 

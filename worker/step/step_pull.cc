@@ -25,9 +25,10 @@ void StepPull::Start(std::vector<PullPart> parts, uint64_t clock) {
 
 Future<Result<PushAck>> StepPull::StartWithPush(
     std::vector<PullPart> parts, std::span<const PushPart> pushes,
-    const StepOptions& step) {
+    const StepOptions& step,
+    std::span<const std::optional<KeyPlan>> only_keys) {
   PARAMO_CHECK(!is_pending());
-  RefreshEarlyRows(parts);
+  RefreshEarlyRows(parts, only_keys);
   parts_ = std::move(parts);
   clock_ = step.clock + 1;
   PushPullFutures futures = job_.PushPull(pushes, parts_, step);
@@ -53,11 +54,18 @@ void StepPull::Retry() {
 
 absl::Status StepPull::TakeStatus() { return FromClient(response_.get()); }
 
-void StepPull::RefreshEarlyRows(std::vector<PullPart>& parts) {
+void StepPull::RefreshEarlyRows(
+    std::vector<PullPart>& parts,
+    std::span<const std::optional<KeyPlan>> only_keys) {
   const auto versions = std::exchange(early_versions_, std::nullopt);
   if (!versions.has_value()) return;
   for (PullPart& part : parts) {
-    if (GainsFromEarlyPull(part)) part.Refreshing(*versions);
+    if (!GainsFromEarlyPull(part)) continue;
+    // The push changes all shared rows, so those need no comparison.
+    if (only_keys.empty()) part.Refreshing(*versions);
+    for (const std::optional<KeyPlan>& plan : only_keys) {
+      if (plan.has_value()) part.OnlyKeysOf(*plan);
+    }
   }
 }
 

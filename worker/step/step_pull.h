@@ -32,6 +32,13 @@ inline bool CarriesPulls(const JobFile& job) {
          (job.prefetch_staleness == 0 || job.sync.kind == Sync::kAsync);
 }
 
+// Whether a step fetches again only the early rows that the worker's previous
+// step has changed. Its other rows then lack what other workers have pushed
+// since the early pull, which the bound of ssp does not allow.
+inline bool RefreshesOnlyOwnKeys(const JobFile& job) {
+  return job.sync.kind == Sync::kAsync;
+}
+
 // Has at most one request in flight. Borrows the job. Threads: one.
 class StepPull {
  public:
@@ -43,9 +50,12 @@ class StepPull {
 
   // The same for a step after `step`, in the requests that push `step`. The
   // pull sees that push, and ends no sooner. Returns the result of the push.
-  Future<Result<PushAck>> StartWithPush(std::vector<PullPart> parts,
-                                        std::span<const PushPart> pushes,
-                                        const StepOptions& step);
+  // Unless `only_keys` is empty, only its keys among the early rows are fetched
+  // again.
+  Future<Result<PushAck>> StartWithPush(
+      std::vector<PullPart> parts, std::span<const PushPart> pushes,
+      const StepOptions& step,
+      std::span<const std::optional<KeyPlan>> only_keys);
 
   // Starts to fetch the rows of the step after `clock` as they are now. Does
   // nothing if no part gains from that.
@@ -67,7 +77,8 @@ class StepPull {
   absl::Status TakeStatus();
 
  private:
-  void RefreshEarlyRows(std::vector<PullPart>& parts);
+  void RefreshEarlyRows(std::vector<PullPart>& parts,
+                        std::span<const std::optional<KeyPlan>> only_keys = {});
   void Send(std::vector<PullPart> parts, uint64_t clock);
 
   Membership& job_;

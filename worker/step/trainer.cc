@@ -375,9 +375,11 @@ void Trainer::StartPush(std::vector<PushPart> parts, uint32_t examples,
   } else {
     const int side = SideOf(staleness_ + 1);
     is_pulled_ahead_[side] = staleness_ > 0;
-    pushes_.Add(
-        pulls_[side].StartWithPush(PreparePull(*next, side), parts, step),
-        step);
+    std::span<const std::optional<KeyPlan>> only_keys;
+    if (RefreshesOnlyOwnKeys(file_)) only_keys = input_.plans;
+    pushes_.Add(pulls_[side].StartWithPush(PreparePull(*next, side), parts,
+                                           step, only_keys),
+                step);
   }
   times_.Add(StepPhase::kPush, sending, time_.Now());
   FaultPoint("worker.push.sent");

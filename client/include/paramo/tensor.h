@@ -107,6 +107,12 @@ struct PullPart {
     refreshes = true;
     return Recording(row_versions);
   }
+  // Pulls only the keys that `other` also has, and may leave the remaining
+  // `rows` as they are. If `rows` were pulled before a push of `other`, they
+  // then include that push, but may lack those of other clients. Has no effect
+  // unless this part was made from a KeyPlan of the same Table as `other`.
+  // Cost: linear in the keys of both plans.
+  PullPart& OnlyKeysOf(const KeyPlan& other);
 
   std::shared_ptr<const client::TableHandle> handle;
   bool whole = false;  // a tensor: every block, `keys` empty

@@ -72,6 +72,23 @@ def test_ssp_without_staleness_sees_its_own_last_step(nodes, name):
     assert_equals_reference("m.npz")
 
 
+def test_only_async_refreshes_just_the_keys_of_its_own_push(nodes, name):
+    """Seven refreshes each save 8 bytes for over 2,000 keys."""
+
+    def count_received():
+        metric = "paramo_received_bytes_total"
+        return sum(nodes.metric(server, metric) for server in nodes.servers)
+
+    received = {}
+    for job, sync in (f"{name}-a", "async"), (f"{name}-s", "ssp:1"):
+        write(job, sync=sync, epochs=1, model=DEEPFM)
+        before = count_received()
+        run(JOB, f"--address={nodes.address}", f"--save-weights={job}.npz")
+        received[sync] = count_received() - before
+        assert_equals_reference(f"{job}.npz")
+    assert received["ssp:1"] - received["async"] > 7 * 2000 * 8
+
+
 @pytest.mark.parametrize(
     ("sync", "stale_steps"), [("async", 7), ("ssp:1", 7), ("bsp", 0)]
 )
