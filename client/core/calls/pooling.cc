@@ -99,6 +99,7 @@ class Pooler {
     }
     size_t count = 0;
     ForEachKey(bag, [&](size_t position, uint32_t key) {
+      PrefetchAfter(position, rows_.data());
       const float* row = Row(key);
       if (count == 0) {
         SetScaled(row, WeightAt(position), dim_, out);
@@ -129,6 +130,7 @@ class Pooler {
       scale /= static_cast<float>(std::max<size_t>(count, 1));
     }
     ForEachKey(bag, [&](size_t position, uint32_t key) {
+      PrefetchAfter(position, row_grads);
       AddScaled(grad, scale * WeightAt(position), dim_, row_grads + key * dim_);
     });
   }
@@ -209,7 +211,6 @@ Status KeyPlan::Pool(const Bags& bags, std::span<const float> rows,
         absl::StrCat("out has ", out.size(), " floats; expected ", floats);
   }
   if (!problem.empty()) return BadPooling(*planned_, std::move(problem));
-  for (size_t at = 0; at < rows.size(); at += 16) __builtin_prefetch(&rows[at]);
   for (size_t bag = 0; bag < outputs; ++bag) {
     float* to = out.data() + bag * stride;
     if (bag + kBagsAhead < outputs) {
