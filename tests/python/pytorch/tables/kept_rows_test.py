@@ -63,6 +63,13 @@ def shop(cluster: paramo.Cluster, name: str) -> Iterator[Shop]:
         yield opened
 
 
+@pytest.fixture
+def quiet_shop(cluster: paramo.Cluster, name: str) -> Iterator[Shop]:
+    """A run with a job has no heartbeat, which would change some shards."""
+    with open_shop(cluster, name, sync=paramo.Async()) as opened:
+        yield opened
+
+
 def score(model: Any) -> Any:
     """Also compares the scores with those of rows that are pulled anew."""
     with torch.no_grad():
@@ -75,8 +82,9 @@ def score(model: Any) -> Any:
     "mode", [torch.no_grad, torch.inference_mode, torch.enable_grad]
 )
 def test_further_products_fetch_only_a_row_of_each_shard(
-    shop: Shop, mode: Any
+    quiet_shop: Shop, mode: Any
 ) -> None:
+    shop = quiet_shop
     weight = shop.model.goods.weight
     rows = weight.detach().clone()
     products = [
@@ -97,17 +105,16 @@ def test_further_products_fetch_only_a_row_of_each_shard(
 
 
 def test_a_write_to_one_shard_makes_a_product_pull_only_that_shard(
-    cluster: paramo.Cluster, name: str
+    quiet_shop: Shop, cluster: paramo.Cluster, name: str
 ) -> None:
-    # A run with a job has no heartbeat, which would change further shards.
-    with open_shop(cluster, name, sync=paramo.Async()) as shop:
-        other = cluster.table(f"{name}-other", DIM)
-        expected = score(shop.model)
-        other.push([7], ONES)
-        before = shop.client.stats["bytes_received"]
-        assert (USERS @ shop.model.goods.weight.T).equal(expected)
-        received = shop.client.stats["bytes_received"] - before
-        assert round(received / BYTES * cluster.shards) == 1
+    shop = quiet_shop
+    other = cluster.table(f"{name}-other", DIM)
+    expected = score(shop.model)
+    other.push([7], ONES)
+    before = shop.client.stats["bytes_received"]
+    assert (USERS @ shop.model.goods.weight.T).equal(expected)
+    received = shop.client.stats["bytes_received"] - before
+    assert round(received / BYTES * cluster.shards) == 1
 
 
 def test_a_product_of_few_rows_takes_one_pull(shop: Shop) -> None:
