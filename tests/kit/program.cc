@@ -1,5 +1,10 @@
 #include "tests/kit/program.h"
 
+#include <poll.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include <cerrno>
 #include <csignal>
 #include <cstdio>
 #include <cstdlib>
@@ -86,7 +91,15 @@ void Freeze(pid_t pid) {
 }
 
 bool ProcessExists(pid_t pid) {
-  return ReadState(absl::StrCat("/proc/", pid)) != 'Z';
+  const int process = static_cast<int>(::syscall(SYS_pidfd_open, pid, 0));
+  if (process < 0) {
+    if (errno == ENOSYS) Die("the kernel lacks pidfd_open");
+    return false;
+  }
+  pollfd ended = {.fd = process, .events = POLLIN, .revents = 0};
+  const bool exists = ::poll(&ended, 1, 0) != 1;
+  ::close(process);
+  return exists;
 }
 
 size_t ResidentBytes(pid_t pid) { return ReadStatusBytes(pid, "VmRSS:"); }

@@ -39,7 +39,8 @@ Ran RunBinary(const std::string& binary, const std::vector<std::string>& args,
 // thread has taken the signal, the others keep running.
 void Freeze(pid_t pid);
 
-// Returns false for a zombie.
+// Returns false once all threads have ended. The main thread can be a zombie
+// while the others still keep the process's sockets open.
 bool ProcessExists(pid_t pid);
 
 // These return 0 if the process is gone. The peak is since ForgetPeak.
