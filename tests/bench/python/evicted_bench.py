@@ -164,7 +164,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--tables", type=int, default=FEATURES, choices=[1, 2, 13, 26])
     add("--exponent", type=float, default=1.0, help="of the Zipf keys")
     add("--steps", type=int, default=300)
-    add("--warm-up", type=int, default=1000)
+    add("--warm-up", type=int, default=700, help="writes back about all rows")
     add("--shards", type=int, default=64)
     add("--replicas", type=int, default=1, choices=[1, 2])
     return parser.parse_args()
