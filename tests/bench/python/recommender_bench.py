@@ -21,6 +21,7 @@ import tempfile
 import time
 
 import torch
+from freed_memory import keep_freed_memory
 from torch import distributed, nn
 
 import paramo
@@ -155,7 +156,8 @@ def work(system, args):
         if system == "torchrec":
             optimizer, model = with_torchrec(args)
         else:
-            is_alone = system == "model"
+            if is_alone := system == "model":
+                keep_freed_memory()
             model = Model(NoTables(args.batch) if is_alone else PlainTables())
             optimizer = torch.optim.Adagrad(model.parameters(), LR)
         if system in PARAMO:

@@ -41,6 +41,8 @@ These differences favour Paramo:
   general operators, with constant matrices in place of slices and sums.
 - Paramo pulls for the next step while it computes, so its weights can be stale.
   TensorFlow's single worker does not.
+- Paramo's client has malloc keep freed memory, which also speeds up PyTorch.
+  `model` gets the same setting, and the peers keep their defaults.
 - Paramo flushes before `save`, so only `train` pays for that work.
 - TensorFlow saves and loads its whole array, including the unused rows.
   PaddlePaddle writes compressed text, which is its default.

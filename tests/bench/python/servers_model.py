@@ -1,6 +1,7 @@
 """The worker of servers_bench.py that trains the dense layers alone."""
 
 import torch
+from freed_memory import keep_freed_memory
 from servers_data import Dataset
 from servers_deepfm import LR, ROW_SCALE, WIDTH, DeepFM, initial_dense
 from servers_torch import OPERATORS
@@ -14,6 +15,7 @@ class Trainer:
         self._data = data
 
     def prepare(self) -> None:
+        keep_freed_memory()
         batches = self._data.read("train").hashed().batches()
         self._batches = [list(map(torch.from_numpy, x)) for x in batches]
         self._dense = nn.ParameterList(map(torch.from_numpy, initial_dense()))
