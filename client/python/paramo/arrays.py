@@ -105,6 +105,8 @@ def exclusions_of(
     """
     if value is None:
         return None
+    if isinstance(value, Set):
+        value = list(value)
     if isinstance(value, (list, tuple)):
         is_nested = bool(value) and (
             isinstance(value[0], Collection) and getattr(value[0], "ndim", 1))

@@ -77,6 +77,7 @@ def test_filters_choose_the_candidates(table):
     queries = small_integers(1, 3, 4)
     for options, kept in (
             ({"exclude": keys[::2]}, slice(1, None, 2)),
+            ({"exclude": set(keys[:3].tolist())}, slice(3, None)),
             ({"allow": np.tile(keys[::2], 2)}, slice(0, None, 2)),
             ({"allow": keys[:5], "exclude": keys[3:]}, slice(3)),
             ({"allow": [12345]}, slice(0)),
