@@ -3,6 +3,7 @@
 import contextlib
 import warnings
 
+import paramo
 import pytest
 from support.jobs import cli
 from support.waiting import wait_until
@@ -154,3 +155,33 @@ def test_a_checkpoint_has_all_shards_of_the_objects(
     weights, averages = one_process()
     torch.testing.assert_close(stored_weights(address, name), weights)
     torch.testing.assert_close(resumed, averages)
+
+
+def load_in_another_placement(address, name, dense):
+    def start(cluster, dense):
+        model = torch.nn.Sequential(
+            torch.nn.Embedding(4, 4), torch.nn.Linear(4, 1)
+        )
+        plain = torch.optim.Adagrad(model.parameters())
+        return model, remote.distribute(
+            model, plain, cluster, name=name + dense, dense=dense
+        )
+
+    with paramo.connect(address) as cluster:
+        model, optimizer = start(cluster, "external")
+        with optimizer:
+            model(torch.arange(4)).sum().backward()
+            optimizer.step()
+            saved = optimizer.state_dict()
+        _, optimizer = start(cluster, dense)
+        with optimizer, pytest.raises(paramo.InvalidArgument) as error:
+            optimizer.load_state_dict(saved)
+        return str(error.value)
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+def test_another_placement_refuses_the_optimizers_state(
+    ranks, address, name, dense
+):
+    [message] = ranks.run(1, load_in_another_placement, address, name, dense)
+    assert 'were saved with dense="external"' in message

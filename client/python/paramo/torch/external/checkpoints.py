@@ -24,12 +24,10 @@ from paramo.torch.run.plan import Source, StatePlan
 from paramo.torch.run.run import Run
 from paramo.torch.step import optimizer_state
 from paramo.torch.table import moments, planners, templates
+from paramo.torch.table.moments import MOMENTS
 from paramo.torch.table.rows import Rows, by_handle
 from paramo.torch.table.saved_table import SavedTable
 
-# The key of a table's state. `torch.distributed.checkpoint` loads only the
-# keys that it finds, so the moments are serialized into one `Resizable` tensor.
-MOMENTS = "moments"
 # A stored checkpoint may have only this key, if the model's state has the
 # moments.
 _ELSEWHERE = "in_snapshot"

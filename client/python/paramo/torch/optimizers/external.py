@@ -15,7 +15,7 @@ from paramo.rules import BSP, Sync
 from paramo.torch import callers
 from paramo.torch.data.position import Position
 from paramo.torch.data.sampler import sampler_of
-from paramo.torch.external.checkpoints import MOMENTS, Checkpoints
+from paramo.torch.external.checkpoints import Checkpoints
 from paramo.torch.external.placement import External, Options
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.model import extras
@@ -26,6 +26,7 @@ from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
 from paramo.torch.step.prefetcher import unwrap
 from paramo.torch.step.table_set import hiding_tables
+from paramo.torch.table.moments import MOMENTS
 
 _POLICY = Policy(
     returns_ack=False,

@@ -29,6 +29,10 @@ from paramo.torch.table.saved_table import Part, SavedTable
 from paramo.torch.team import team_of
 from paramo.torch.tensor.resizable import Resizable
 
+# The key of a table's state under `dense="external"`. A distributed checkpoint
+# loads only the keys that it finds, so one `Resizable` tensor has all moments.
+MOMENTS = "moments"
+
 
 def save(rows: Rows) -> dict[str, Any]:
     """Returns the table's moments, or a reference to a snapshot of the moments
@@ -79,6 +83,12 @@ def unpack(data: Tensor) -> dict[str, Any]:
 
 def check(rows: Rows, state: dict[str, Any]) -> None:
     """Raises InvalidArgument unless `load` can take this state."""
+    if MOMENTS in state:
+        raise invalid(
+            f'the moments of {rows.name} were saved with dense="external"',
+            "load this optimizer's state only in that placement, after "
+            "distribute. Otherwise load only the model's state",
+        )
     state = _unpacked(state)
     # A checkpoint of release 0.10.0 has a tensor under this key.
     unsaved.check_saved(state.get("omitted"))
