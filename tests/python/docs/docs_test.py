@@ -111,7 +111,8 @@ def test_the_readme_trains_the_model_of_the_benchmark(terminal):
     (program,) = (x for x in others if x.language == "python")
     check_build_commands(first.code)
     comparison = f"""
-import runpy
+import runpy, sys
+sys.path.append("{SOURCE}/tests/bench/python")
 bench = runpy.run_path("{SOURCE}/tests/bench/python/recommender_bench.py")
 with torch.device("meta"):
     theirs = bench["Model"](bench["PlainTables"]()).parameters()
