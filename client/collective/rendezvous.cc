@@ -120,12 +120,6 @@ absl::StatusOr<Assignment> Rendezvous::TakeAssignment() {
     if (peer.id() == request_.member().id())
       topology.rank = topology.addresses.size();
     topology.addresses.push_back(peer.address());
-    if (!peer.doubles()) {
-      return absl::FailedPreconditionError(absl::StrCat(
-          "the member at ", peer.address(), " of group ", options_.name,
-          " runs a release of Paramo that is too old; stop all members, and "
-          "upgrade them together"));
-    }
   }
   if (std::max(topology.rank, generation.source()) >=
       topology.addresses.size()) {

@@ -93,8 +93,6 @@ absl::StatusOr<std::vector<ErasedKeySet>> ErasedRows::Fetch(
   }
   std::vector<ErasedKeySet> sets(tables.size());
   const auto reply = core.control().ListErasedKeys(request, core.Deadline({}));
-  // A coordinator of 0.10.0 does not open a store that has erased keys.
-  if (absl::IsUnimplemented(reply.status())) return sets;
   PARAMO_RETURN_IF_ERROR(reply.status());
   for (int i = 0; i < loaded.tables_size(); ++i) {
     if (loaded.tables(i).spec().has_tensor()) continue;

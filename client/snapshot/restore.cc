@@ -132,15 +132,7 @@ class Staging {
   absl::Status AskCoordinator() {
     v1::PublishRestoreRequest dry_run = request_;
     dry_run.set_dry_run(true);
-    PARAMO_ASSIGN_OR_RETURN(const auto reply,
-                            core_.control().PublishRestore(dry_run, timeout()));
-    if (request_.remove_jobs().empty() || reply->removes_jobs()) {
-      return absl::OkStatus();
-    }
-    return absl::FailedPreconditionError(absl::StrCat(
-        "this coordinator cannot remove jobs in a restore; upgrade it, or run "
-        "`paramo job delete ",
-        request_.remove_jobs(0), "` first"));
+    return core_.control().PublishRestore(dry_run, timeout()).status();
   }
 
   google::protobuf::RepeatedPtrField<v1::ManifestJob> saved_jobs_;

@@ -3,6 +3,6 @@
 
 namespace paramo {
 
-inline constexpr char kBuild[] = "paramo 0.11.0";
+inline constexpr char kBuild[] = "paramo 0.12.0";
 
 }  // namespace paramo

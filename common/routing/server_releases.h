@@ -9,7 +9,6 @@ namespace paramo {
 
 namespace v1 {
 class ClusterState;
-class CreateTableRequest;
 }  // namespace v1
 
 // Checks the servers that are up, except the one with the id `ignored`. The
@@ -17,10 +16,5 @@ class CreateTableRequest;
 // Errors: those of CheckRelease in common/base/release.h
 absl::Status CheckServerReleases(const v1::ClusterState& state,
                                  uint32_t ignored = 0);
-
-// Errors: FAILED_PRECONDITION  a server that is up cannot compute the initial
-//                              rows of a requested table
-absl::Status CheckServersKnowInitializers(
-    const v1::ClusterState& state, const v1::CreateTableRequest& request);
 
 }  // namespace paramo

@@ -1,8 +1,8 @@
 # Both Paramo images. Build from the repository root (docs/operate/kubernetes.md):
 #
 #   export DOCKER_BUILDKIT=1
-#   docker build -f deploy/docker/Dockerfile -t paramo:0.11.0 .
-#   docker build -f deploy/docker/Dockerfile -t paramo:0.11.0-cuda --target cuda \
+#   docker build -f deploy/docker/Dockerfile -t paramo:0.12.0 .
+#   docker build -f deploy/docker/Dockerfile -t paramo:0.12.0-cuda --target cuda \
 #       --build-arg BASE=nvidia/cuda:13.0.1-devel-ubuntu24.04 .
 #
 # `--build-arg PARQUET=ON` adds the Parquet module and Apache Arrow to either.

@@ -252,8 +252,6 @@ absl::Status SearchService::TopK(const v1::TopKRequest& request,
   PARAMO_ASSIGN_OR_RETURN(const SearchFilter filter,
                           SearchFilter::Of(request, request.exclude(),
                                            request.queries_size() / dim));
-  reply.set_filtered(true);
-  reply.set_excluded_each(true);
 
   SearchPage page(request, filter, dim, shards.size(), nonce_);
   PARAMO_RETURN_IF_ERROR(page.Search(

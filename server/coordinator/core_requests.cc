@@ -4,7 +4,6 @@
 #include "common/base/limits.h"
 #include "common/base/release.h"
 #include "common/base/status.h"
-#include "common/routing/server_releases.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
@@ -124,8 +123,6 @@ void Core::CreateTable(const v1::CreateTableRequest& request,
   quotas_.Review(*published_, now);  // a drop may just have made room
   const absl::Status room = quotas_.CheckNewTables(request, *published_);
   if (!room.ok()) return Reply(std::move(done), room);
-  const absl::Status known = CheckServersKnowInitializers(*published_, request);
-  if (!known.ok()) return Reply(std::move(done), known);
   Answer answer;
   answer.done = std::move(done);
   answer.status = CreateAllTables(*catalogue_, request, *reply);
@@ -164,7 +161,6 @@ void Core::DropTable(const v1::DropTableRequest& request,
     }
   }
   history_.OnTablesDropped(has_model());
-  reply->set_dropped_further(!request.further_tables().empty());
   answer.set_version = [reply](uint64_t version) {
     reply->set_state_version(version);
   };
@@ -415,8 +411,6 @@ void Core::ListErasedKeys(const v1::ListErasedKeysRequest& request,
 void Core::PublishRestore(const v1::PublishRestoreRequest& request,
                           v1::PublishRestoreReply* reply, absl::Duration now,
                           Done done) {
-  const absl::Status safe = erased_keys_.CheckPublication(request, *published_);
-  if (!safe.ok()) return Reply(std::move(done), safe);
   quotas_.Review(*published_, now);
   const absl::Status room = quotas_.CheckPublication(request, *published_);
   if (!room.ok()) return Reply(std::move(done), room);

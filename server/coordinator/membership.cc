@@ -235,9 +235,6 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   server->set_address(request.address());
   server->set_metrics_address(request.metrics_address());
   server->set_build(request.build());
-  // The last release would take a stored list in the reserved field 15 for the
-  // features of this process.
-  server->DiscardUnknownFields();
   server->set_incarnation(request.incarnation());
   server->set_status(v1::SERVER_STATUS_UP);
   server->clear_out_of_reach();
@@ -442,16 +439,6 @@ void Membership::SetReach(const std::map<ServerLife, Reach>& reach,
   }
 }
 
-// The entry lacks the host if the last release has registered the server.
-void Membership::NoteHost(const v1::HeartbeatRequest& beat) {
-  v1::Server& server = *servers_.at(beat.server_id());
-  if (!server.host().empty()) return;
-  server.set_host(ReadServerHost(beat.host_id(), beat.date()));
-  if (server.host().empty()) return;
-  Store(server);
-  sets_.SetZone(server.id(), server.zone(), server.host());
-}
-
 void Membership::NoteDamage(uint32_t id, const v1::DamageReport& report) {
   v1::Server& server = *servers_.at(id);
   if (std::ranges::equal(server.damaged_shards(), report.shards()) ||
@@ -470,7 +457,6 @@ void Membership::NoteDamage(uint32_t id, const v1::DamageReport& report) {
 
 void Membership::OnReports(const v1::HeartbeatRequest& beat,
                            absl::Duration now) {
-  NoteHost(beat);
   if (beat.stopping()) MarkStopping(beat.server_id());
   if (beat.has_storage()) {
     sets_.SetStorage(beat.server_id(), ReadStorageNews(beat.storage()));

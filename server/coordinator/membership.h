@@ -147,7 +147,6 @@ class Membership {
   void WarnOfShardCount();
   void MarkStopping(uint32_t id);
   void DrainReplaced(const std::string& name);
-  void NoteHost(const v1::HeartbeatRequest& beat);
   void NoteDamage(uint32_t id, const v1::DamageReport& report);
   void TellIfItWaits(const ReplicaNews& news);
   void WarnIfOutdated(const ReplicaNews& news);

@@ -426,7 +426,6 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
                    if (!request->dry_run()) core.groups().Forget(job);
                  }
                  reply->set_removes_jobs(true);
-                 reply->set_copies_tables(true);
                  reply->set_staging_prefix(caller.prefix);
                  core.PublishRestore(*request, reply, now, std::move(done));
                });

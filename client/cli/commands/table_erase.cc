@@ -106,8 +106,7 @@ class ErasureEntries {
   // A repeated call gives the entries a later date.
   absl::Status Store() {
     for (const v1::ErasedKeys& entry : entries_) {
-      PARAMO_RETURN_IF_ERROR(
-          ExplainOldCoordinator(control_.RecordErasedKeys(entry, timeout_)));
+      PARAMO_RETURN_IF_ERROR(control_.RecordErasedKeys(entry, timeout_));
     }
     return absl::OkStatus();
   }
@@ -120,7 +119,7 @@ class ErasureEntries {
       request.add_table_ids(table.info().id);
     }
     const auto reply = control_.ListErasedKeys(request, timeout_);
-    PARAMO_RETURN_IF_ERROR(ExplainOldCoordinator(reply.status()));
+    PARAMO_RETURN_IF_ERROR(reply.status());
     std::vector<uint64_t> hashes;
     for (const v1::ErasedKeys& entry : (*reply)->erasures()) {
       hashes.insert(hashes.end(), entry.hashes().begin(), entry.hashes().end());
@@ -129,13 +128,6 @@ class ErasureEntries {
   }
 
  private:
-  static absl::Status ExplainOldCoordinator(const absl::Status& status) {
-    if (!absl::IsUnimplemented(status)) return status;
-    return absl::FailedPreconditionError(
-        "a coordinator of 0.10.0 cannot record erased keys, so a restore would "
-        "bring their rows back; upgrade the coordinators first");
-  }
-
   // Each group of names has its own entries, because a client with a prefix may
   // read only the entries of that prefix.
   void AddEntry(size_t group) {

@@ -15,16 +15,6 @@ namespace paramo::client {
 
 using Coordinator = v1::Coordinator::Stub;
 
-namespace {
-
-// For a method that coordinators of the last release lack.
-absl::Status RevealUnimplemented(const absl::Status& status) {
-  if (!status.GetPayload(kUnknownMethod).has_value()) return status;
-  return absl::UnimplementedError("the coordinator is of an earlier release");
-}
-
-}  // namespace
-
 Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
                                                   absl::Duration timeout) {
   v1::CreateTableRequest request;
@@ -100,7 +90,6 @@ Answer<v1::JoinJobReply> Control::JoinJob(const std::string& job,
   request.set_host(host);
   request.set_pid(pid);
   request.set_request_id(MakeRandomId());
-  request.set_accepts_omitted_members(true);
   request.set_build(kBuild);
   const bool waits = outage_wait_ != nullptr && outage_wait_->is_set();
   return Ask<v1::JoinJobReply>(&Coordinator::JoinJob, request, timeout,
@@ -312,17 +301,15 @@ Answer<v1::PublishRestoreReply> Control::PublishRestore(
 
 absl::Status Control::RecordErasedKeys(const v1::ErasedKeys& keys,
                                        absl::Duration timeout) {
-  const auto reply = Ask<v1::RecordErasedKeysReply>(
-      &v1::Snapshots::Stub::RecordErasedKeys, keys, timeout);
-  return RevealUnimplemented(reply.status());
+  return Ask<v1::RecordErasedKeysReply>(&v1::Snapshots::Stub::RecordErasedKeys,
+                                        keys, timeout)
+      .status();
 }
 
 Answer<v1::ListErasedKeysReply> Control::ListErasedKeys(
     const v1::ListErasedKeysRequest& request, absl::Duration timeout) {
-  auto reply = Ask<v1::ListErasedKeysReply>(
-      &v1::Snapshots::Stub::ListErasedKeys, request, timeout);
-  if (!reply.ok()) return RevealUnimplemented(reply.status());
-  return reply;
+  return Ask<v1::ListErasedKeysReply>(&v1::Snapshots::Stub::ListErasedKeys,
+                                      request, timeout);
 }
 
 Answer<v1::CopyId> Control::StartCopy(const v1::StartCopyRequest& request,

@@ -25,9 +25,6 @@
 
 namespace paramo::client {
 
-// Marks the error of a request whose method none of the addresses serves.
-inline constexpr char kUnknownMethod[] = "paramo/unknown_method";
-
 // Between rounds over all addresses when none answers.
 inline constexpr absl::Duration kAskPauseFirst = absl::Milliseconds(20);
 inline constexpr absl::Duration kAskPauseMax = absl::Milliseconds(500);
@@ -220,12 +217,10 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       if (repeat == Repeat::kNo) return last;
     }
     if (not_coordinators == addresses_.size()) {
-      absl::Status unknown = absl::FailedPreconditionError(
+      return absl::FailedPreconditionError(
           absl::StrCat("none of the addresses is a coordinator's (",
                        addresses_[0], addresses_.size() > 1 ? ", ..." : "",
                        "): add the coordinator's host:port to PARAMO_ADDRESS"));
-      unknown.SetPayload(kUnknownMethod, absl::Cord());
-      return unknown;
     }
     if (is_patient && tried.was_away) {
       outage_wait_->Log(clock_.Now() - began, last);

@@ -1,6 +1,6 @@
 // Tells which run a job's report belongs to if the two cannot be compared by
 // their run ids. docs/internals/coordinator.md#runs-without-an-id says which
-// workers report no id, and which rules serve only release 0.10.0.
+// workers report no id.
 #pragma once
 
 namespace paramo {

@@ -37,7 +37,6 @@ void AddTotals(const v1::JobReport& job, v1::Run& run) {
   uint64_t clock = source.clock();
   source.set_job(job.state().id());
   if (IsOfWorkerProgram(job)) source.set_first_job(job.first_job());
-  source.clear_workers();
   source.clear_join_ids();
   for (const v1::WorkerReport& worker : job.workers()) {
     clock = std::max(clock, CountSteps(worker.progress()));
@@ -90,9 +89,7 @@ bool RunRecorder::IsFedBy(const v1::JobReport& job) const {
   if (!job.is_listing()) return source.job() == job.state().id();
   if (!is_running) return false;
   if (sampled_at_) return source.job() == job.state().id();
-  // An earlier coordinator took the last sample. If that was one of release
-  // 0.10.0, the workers have trained on through its upgrade.
-  if (!source.workers().empty()) return true;
+  // An earlier coordinator took the last sample.
   return std::ranges::any_of(job.workers(), [&](const auto& worker) {
     return std::ranges::contains(source.join_ids(), worker.join_id());
   });

@@ -31,12 +31,6 @@ struct Definition {
            ", and the worker finds " + std::string(other.files()) + ")";
   }
 
-  // Whether paramo-worker reads a classifier's data as it does from release
-  // 0.11.0 on. It adopts the first layout from a job of an earlier release.
-  bool HasSecondLayout() const {
-    return fingerprint.find(", layout 2") != std::string_view::npos;
-  }
-
   bool DiffersOnlyInData(const Definition& other) const {
     return text == other.text && !fingerprint.empty() &&
            !other.fingerprint.empty() && fingerprint != other.fingerprint;

@@ -62,12 +62,6 @@ absl::Status CheckMayOpen(const Job& job, const std::string& difference) {
 
 absl::Status RefuseOtherData(const std::string& name, const Definition& job,
                              const Definition& worker) {
-  if (job.HasSecondLayout() && !worker.HasSecondLayout()) {
-    return absl::AlreadyExistsError(absl::StrCat(
-        "job ", name,
-        " was started by release 0.11.0 or later, and this worker has an "
-        "earlier release; start all its workers with one release"));
-  }
   return absl::AlreadyExistsError(absl::StrCat(
       "this worker's data differ from those of job ", name,
       job.DescribeFiles(worker),

@@ -6,7 +6,8 @@
 namespace paramo {
 namespace {
 
-// The last release whose workers send no build.
+// The last release whose workers sent no build. The stored members of its jobs
+// have none either.
 constexpr Release kUnnamedRelease = {0, 10};
 
 }  // namespace

@@ -7,8 +7,6 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
-#include "common/snapshot/manifest.h"
-#include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "server/coordinator/validate.h"
 
@@ -82,24 +80,6 @@ void ErasedKeyRecord::FillList(const v1::ListErasedKeysRequest& request,
       *reply.add_erasures() = *entry;
     }
   }
-}
-
-absl::Status ErasedKeyRecord::CheckPublication(
-    const v1::PublishRestoreRequest& request,
-    const v1::ClusterState& state) const {
-  if (entries_.empty() || request.applies_erasures() || request.dry_run()) {
-    return absl::OkStatus();
-  }
-  std::set<uint32_t> ids;
-  for (const auto& rename : request.tables()) ids.insert(rename.staging_id());
-  for (const v1::Table& table : state.tables()) {
-    if (ids.contains(table.id()) && IsStagingTableName(table.spec().name())) {
-      return absl::FailedPreconditionError(
-          "this cluster has erased keys, whose rows a client of 0.10.0 would "
-          "load again; upgrade the client");
-    }
-  }
-  return absl::OkStatus();
 }
 
 void ErasedKeyRecord::Insert(const v1::ErasedKeys& keys) {

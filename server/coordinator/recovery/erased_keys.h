@@ -14,11 +14,9 @@
 
 namespace paramo {
 namespace v1 {
-class ClusterState;
 class ErasedKeys;
 class ListErasedKeysReply;
 class ListErasedKeysRequest;
-class PublishRestoreRequest;
 }  // namespace v1
 
 // Invariant: whatever the limits remove, an entry remains that makes clients
@@ -42,11 +40,6 @@ class ErasedKeyRecord {
 
   void FillList(const v1::ListErasedKeysRequest& request,
                 v1::ListErasedKeysReply& reply) const;
-
-  // Errors: FAILED_PRECONDITION if a client that ignores this record publishes
-  //         a staging table.
-  absl::Status CheckPublication(const v1::PublishRestoreRequest& request,
-                                const v1::ClusterState& state) const;
 
  private:
   void Insert(const v1::ErasedKeys& keys);

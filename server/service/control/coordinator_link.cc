@@ -342,7 +342,6 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
         timeout,
         absl::Milliseconds(last->failure_detection().failure_timeout_ms()) / 2);
   }
-  request.set_host_id(options_.host_id);
   ReportHostDate(host_, *request.mutable_date());
   const absl::Duration sent_at = clock_.Now();
   v1::HeartbeatReply reply;

@@ -44,7 +44,7 @@ def listed_sessions(nodes):
 
 
 def join(nodes):
-    request = {"job": "long", "accepts_omitted_members": True}
+    request = {"job": "long"}
     reply = ask(nodes.address, "Coordinator/JoinJob", **request)
     fields = "job", "worker", "session", "session_epoch", "first_clock"
     return {field: getattr(reply, field) for field in fields}

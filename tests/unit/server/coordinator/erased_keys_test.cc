@@ -3,8 +3,6 @@
 #include <gmock/gmock.h>
 
 #include "common/base/limits.h"
-#include "common/snapshot/manifest.h"
-#include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 
 namespace paramo {
@@ -98,26 +96,6 @@ TEST_F(ErasedKeyRecordTest, TheOldestEntryCoversAllTablesBeyondTheLimit) {
   }
   EXPECT_EQ(List("users", 1), Counts{0});
   EXPECT_EQ(List("items", 0).size(), kErasuresMax);
-}
-
-TEST_F(ErasedKeyRecordTest, RefusesTheLoadsOfAClientThatIgnoresIt) {
-  v1::ClusterState state;
-  v1::Table& table = *state.add_tables();
-  table.set_id(7);
-  table.mutable_spec()->set_name(StagingTableName("", 1, 1));
-  v1::PublishRestoreRequest request;
-  request.add_tables()->set_staging_id(7);
-  EXPECT_TRUE(record_.CheckPublication(request, state).ok());
-
-  ASSERT_TRUE(Add(1, "users", 1, 1).ok());
-  EXPECT_TRUE(
-      absl::IsFailedPrecondition(record_.CheckPublication(request, state)));
-  request.set_applies_erasures(true);
-  EXPECT_TRUE(record_.CheckPublication(request, state).ok());
-
-  request.set_applies_erasures(false);
-  table.mutable_spec()->set_name("users");  // a rename loads nothing
-  EXPECT_TRUE(record_.CheckPublication(request, state).ok());
 }
 
 }  // namespace

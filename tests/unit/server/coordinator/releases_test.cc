@@ -14,7 +14,7 @@ namespace {
 
 using testing::HasSubstr;
 
-constexpr char kOldBuild[] = "paramo 0.9.0";
+constexpr char kOldBuild[] = "paramo 0.10.0";
 
 class ServerReleaseTest : public CoreTest {
  protected:
@@ -72,28 +72,6 @@ TEST_F(ServerReleaseTest, AStoredServerOfTheLastReleaseStaysUp) {
   EXPECT_TRUE(liveness_->Hear(1, incarnation_, 0, now_).ok());
 }
 
-TEST_F(ServerReleaseTest, InitializersWithBoundsWaitForTheLastOldServer) {
-  ASSERT_TRUE(Register(kBuild).ok());
-  RestartWithStoredBuild("paramo 0.10.0");
-  EXPECT_TRUE(CheckServersKnowInitializers(*published_, Table("plain")).ok());
-  v1::CreateTableRequest alone = Table("bounded");
-  v1::Initializer& range = *alone.mutable_spec()->mutable_initializer();
-  range.set_kind(v1::Initializer::UNIFORM_RANGE);
-  range.set_high(1);
-  v1::CreateTableRequest among_others = Table("other");
-  *among_others.add_further_specs() = alone.spec();
-  for (const v1::CreateTableRequest& request : {alone, among_others}) {
-    v1::CreateTableReply reply;
-    const absl::Status status = Do(&Core::CreateTable, request, &reply);
-    EXPECT_CODE(kFailedPrecondition, status);
-    EXPECT_THAT(std::string(status.message()),
-                HasSubstr("server 1 has release 0.10.0"));
-  }
-  EXPECT_EQ(published_->tables_size(), 0);
-  RestartWithStoredBuild(kBuild);
-  EXPECT_TRUE(CheckServersKnowInitializers(*published_, alone).ok());
-}
-
 TEST(CheckServerReleases, NamesAnotherOldServerThatIsUp) {
   v1::ClusterState state;
   v1::Server& server = *state.add_servers();
@@ -101,7 +79,7 @@ TEST(CheckServerReleases, NamesAnotherOldServerThatIsUp) {
   server.set_build(kOldBuild);
   server.set_status(v1::SERVER_STATUS_UP);
   EXPECT_THAT(std::string(CheckServerReleases(state).message()),
-              HasSubstr("server 3 runs release 0.9.0"));
+              HasSubstr("server 3 runs release 0.10.0"));
   EXPECT_TRUE(CheckServerReleases(state, /*ignored=*/3).ok());
 }
 

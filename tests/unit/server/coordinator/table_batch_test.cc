@@ -85,7 +85,6 @@ TEST_F(TableBatchTest, DropsTheTablesWithTheGivenIdsInOneStateChange) {
   for (int attempt = 0; attempt < 2; ++attempt) {
     v1::DropTableReply reply;
     ASSERT_TRUE(Do(&Core::DropTable, request, &reply).ok());
-    EXPECT_TRUE(reply.dropped_further());
     EXPECT_EQ(published_->version(), version + 1);
     EXPECT_EQ(published_->tables_size(), 2);  // t1 and t2
   }
