@@ -153,7 +153,7 @@ class CpuGroup:
         return _decode(data)
 
     def _check_release(self) -> None:
-        """Other releases make other calls. Release 0.10.0 adds 0 to the sum."""
+        """Other releases may make other calls after this one."""
         own = zlib.crc32(_RELEASE.encode())
         if self.reduce([own]) != [own * len(self._members)]:
             raise FailedPrecondition(

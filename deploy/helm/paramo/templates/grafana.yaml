@@ -1,5 +1,4 @@
-{{- /* `helm upgrade --reuse-values` from an earlier release lacks these values. */ -}}
-{{- if dig "grafana" "enabled" false .Values.monitoring }}
+{{- if .Values.monitoring.grafana.enabled }}
 # Grafana's sidecar loads the dashboard from a ConfigMap with its label.
 apiVersion: v1
 kind: ConfigMap
