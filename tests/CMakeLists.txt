@@ -1,5 +1,10 @@
 # tests/unit mirrors the tree; the other folders are kinds of test.
 add_custom_target(tests)  # every GoogleTest executable
+add_library(paramo_test_paths STATIC EXCLUDE_FROM_ALL paths.cc)
+target_include_directories(paramo_test_paths PUBLIC ${PROJECT_SOURCE_DIR})
+target_compile_definitions(paramo_test_paths PRIVATE
+  PARAMO_SOURCE_DIR="${PROJECT_SOURCE_DIR}" PARAMO_BINARY_DIR="${PROJECT_BINARY_DIR}/bin")
+
 add_library(paramo_test_main STATIC EXCLUDE_FROM_ALL test_main.cc)
 target_link_libraries(paramo_test_main PUBLIC GTest::gtest GTest::gmock)
 

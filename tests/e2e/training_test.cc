@@ -12,6 +12,7 @@
 #include "tests/e2e/fashion.h"
 #include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
+#include "tests/paths.h"
 
 namespace paramo::test {
 namespace {
@@ -68,7 +69,7 @@ class TrainingTest : public ::testing::Test {
                          const char* relative) {
     const Ran ran = RunBinary(
         "/usr/bin/python3",
-        {PARAMO_SOURCE_DIR "/tests/e2e/compare_weights.py", a, b, relative});
+        {test::SourcePath("tests/e2e/compare_weights.py"), a, b, relative});
     EXPECT_EQ(ran.outcome, "exit status 0") << ran.output;
     return ran.output;
   }

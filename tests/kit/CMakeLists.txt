@@ -1,9 +1,8 @@
 # Starts, observes and stops programs. wait.h and fault_hold.h need no library.
 paramo_library(tests/kit COLD
   SOURCES daemon.cc files.cc program.cc
-  DEPS paramo::client_cli paramo::common_base)
-target_compile_definitions(paramo_tests_kit PRIVATE
-  PARAMO_BINARY_DIR="${PROJECT_BINARY_DIR}/bin")
+  DEPS paramo::client_cli paramo::common_base
+  PRIVATE_DEPS paramo_test_paths)
 
 # For tests that keep their files in memory. A sanitizer must be loaded first.
 if(NOT PARAMO_SANITIZE)

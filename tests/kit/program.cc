@@ -15,6 +15,7 @@
 #include "absl/strings/str_cat.h"
 #include "tests/kit/files.h"
 #include "tests/kit/wait.h"
+#include "tests/paths.h"
 
 namespace paramo::test {
 namespace {
@@ -66,7 +67,7 @@ std::unique_ptr<cli::Process> StartBinary(
   if (!environment.empty()) {
     options.argv.insert(options.argv.begin(), "/usr/bin/env");
   }
-  options.argv.push_back(std::filesystem::path(PARAMO_BINARY_DIR) / binary);
+  options.argv.push_back(ProgramPath(binary));
   options.argv.insert(options.argv.end(), args.begin(), args.end());
   auto process = cli::Process::Start(options);
   if (!process.ok()) Die(process.status().ToString());

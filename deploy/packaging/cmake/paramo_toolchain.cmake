@@ -69,10 +69,13 @@ find_program(PARAMO_CCACHE ccache)
 if(PARAMO_CCACHE)
   # The sloppiness is what lets ccache work together with precompiled headers.
   # In depend mode, a cache miss does not run the preprocessor a second time.
-  set(CMAKE_CXX_COMPILER_LAUNCHER ${CMAKE_COMMAND} -E env CCACHE_DEPEND=1
-      CCACHE_SLOPPINESS=pch_defines,time_macros,include_file_mtime,include_file_ctime
-      ${PARAMO_CCACHE})
+  # With the base directory, all checkouts share their objects.
+  set(ccache_settings CCACHE_DEPEND=1 CCACHE_BASEDIR=${PROJECT_SOURCE_DIR}
+    CCACHE_SLOPPINESS=pch_defines,time_macros,include_file_mtime,include_file_ctime)
   if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
     add_compile_options(-fpch-preprocess)
+    # For an unknown compiler, a precompiled header depends on its sources' dates.
+    list(APPEND ccache_settings CCACHE_COMPILERTYPE=gcc)
   endif()
+  set(CMAKE_CXX_COMPILER_LAUNCHER ${CMAKE_COMMAND} -E env ${ccache_settings} ${PARAMO_CCACHE})
 endif()

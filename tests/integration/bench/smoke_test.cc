@@ -12,6 +12,7 @@
 #include "nlohmann/json.hpp"
 #include "tests/kit/files.h"
 #include "tests/kit/program.h"
+#include "tests/paths.h"
 
 namespace paramo::bench {
 namespace {
@@ -75,8 +76,8 @@ TEST_P(SmokeTest, WritesWholeLines) {
 
   const std::vector<std::string> lines = Lines(name + ".jsonl");
   std::vector<std::string> docs =
-      Lines(PARAMO_SOURCE_DIR "/docs/reference/benchmarks.md");
-  const auto profiles = Lines(PARAMO_SOURCE_DIR "/docs/internals/profiles.md");
+      Lines(test::SourcePath("docs/reference/benchmarks.md"));
+  const auto profiles = Lines(test::SourcePath("docs/internals/profiles.md"));
   docs.insert(docs.end(), profiles.begin(), profiles.end());
   EXPECT_GE(lines.size(), 2u);
   for (const std::string& line : lines) {

@@ -9,6 +9,7 @@
 #include "tests/kit/daemon.h"
 #include "tests/kit/files.h"
 #include "tests/kit/program.h"
+#include "tests/paths.h"
 
 namespace paramo {
 namespace {
@@ -27,7 +28,7 @@ class ProcessTest : public testing::Test {
   // Starts it with stdout in the file "out" and stderr in "err".
   std::unique_ptr<cli::Process> Spawn(std::vector<std::string> args) const {
     args.insert(args.begin(), {"-c", R"(exec "$@" >"$0")", Path("out"),
-                               PARAMO_BINARY_DIR "/paramo-coordinator"});
+                               test::ProgramPath("paramo-coordinator")});
     std::filesystem::remove(Path("err"));
     return test::StartBinary("/bin/sh", args, Path("err"));
   }

@@ -11,6 +11,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
 #include "tests/kit/program.h"
+#include "tests/paths.h"
 
 namespace paramo::cli {
 namespace {
@@ -28,7 +29,7 @@ struct Outcome {
 Outcome RunTool(const std::string& program, const std::string& args,
                 const std::string& environment = "") {
   const std::string command =
-      absl::StrCat(environment, " " PARAMO_BINARY_DIR "/", program, " ", args);
+      absl::StrCat(environment, " ", test::ProgramPath(program), " ", args);
   const test::Ran ran = test::RunBinary("/bin/sh", {"-c", command});
   Outcome outcome = {.output = ran.output};
   std::sscanf(ran.outcome.c_str(), "exit status %d", &outcome.exit_status);

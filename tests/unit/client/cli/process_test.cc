@@ -14,6 +14,7 @@
 #include "client/cli/local/local_cluster.h"
 #include "tests/hang_limit.h"
 #include "tests/kit/wait.h"
+#include "tests/paths.h"
 
 namespace paramo::cli {
 namespace {
@@ -148,7 +149,7 @@ class JanitorTest : public ProcessTest {
     EXPECT_TRUE(pipe.ok());
     ProcessOptions options;
     options.name = "janitor";
-    options.argv = {std::string(PARAMO_BINARY_DIR) + "/paramo", "janitor",
+    options.argv = {test::ProgramPath("paramo"), "janitor",
                     place_, grace};
     options.stdin_fd = pipe->read.get();
     janitor_ = *Process::Start(options);

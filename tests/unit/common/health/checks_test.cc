@@ -17,6 +17,7 @@
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
+#include "tests/paths.h"
 
 namespace paramo::health {
 namespace {
@@ -271,7 +272,7 @@ std::map<std::string, Fault> FaultsByAlert() {
 // Returns the least verdict that each alert about the cluster deserves. The
 // checks do not see serving processes, whose alerts come last in the file.
 std::map<std::string, Verdict> ReadAlerts() {
-  std::ifstream file(PARAMO_SOURCE_DIR "/deploy/helm/paramo/files/alerts.yaml");
+  std::ifstream file(test::SourcePath("deploy/helm/paramo/files/alerts.yaml"));
   std::map<std::string, Verdict> alerts;
   std::string alert;
   for (std::string line; std::getline(file, line);) {

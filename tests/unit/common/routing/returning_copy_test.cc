@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "absl/strings/str_split.h"
+#include "tests/paths.h"
 
 namespace paramo {
 namespace {
@@ -119,7 +120,7 @@ TEST(ReturningCopyTest, TheManualHasTheSameTable) {
     expected.push_back(std::string(one->name) + ": " + words.at(one->verdict));
   }
 
-  std::ifstream page(PARAMO_SOURCE_DIR "/docs/internals/replication.md");
+  std::ifstream page(test::SourcePath("docs/internals/replication.md"));
   std::string line;
   while (std::getline(page, line) && !line.starts_with("| Case |")) {
   }

@@ -8,11 +8,13 @@
 #include <string>
 #include <vector>
 
+#include "tests/paths.h"
+
 namespace paramo {
 namespace {
 
 TEST(Routing, MatchesTheGoldenVectors) {
-  std::ifstream file(PARAMO_SOURCE_DIR "/tests/golden/routing.txt");
+  std::ifstream file(test::SourcePath("tests/golden/routing.txt"));
   ASSERT_TRUE(file.good());
   int cases = 0;
   for (std::string line; std::getline(file, line);) {

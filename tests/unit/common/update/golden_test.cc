@@ -7,6 +7,7 @@
 
 #include <gtest/gtest.h>
 
+#include "tests/paths.h"
 #include "tests/unit/common/update/rule_test_util.h"
 
 namespace paramo {
@@ -32,7 +33,7 @@ std::vector<uint32_t> ReadWords(std::istringstream& line) {
 }
 
 std::vector<GoldenCase> ReadCases() {
-  std::ifstream file(PARAMO_SOURCE_DIR "/tests/golden/rules.txt");
+  std::ifstream file(test::SourcePath("tests/golden/rules.txt"));
   std::vector<GoldenCase> cases;
   for (std::string text; std::getline(file, text);) {
     std::istringstream line(text);

@@ -13,6 +13,7 @@
 
 #include "common/update/initializer.h"
 #include "common/update/normal_quantile.h"
+#include "tests/paths.h"
 
 namespace paramo {
 namespace {
@@ -38,7 +39,7 @@ double DoubleOf(const std::string& hex) {
 }
 
 TEST(Initializer, MatchesGoldenFileBitForBit) {
-  std::ifstream file(PARAMO_SOURCE_DIR "/tests/golden/initializers.txt");
+  std::ifstream file(test::SourcePath("tests/golden/initializers.txt"));
   int rows = 0, quantiles = 0;
   for (std::string text; std::getline(file, text);) {
     if (text.empty() || text[0] == '#') continue;

@@ -8,6 +8,8 @@
 
 #include <gtest/gtest.h>
 
+#include "tests/paths.h"
+
 namespace paramo {
 namespace {
 
@@ -18,7 +20,7 @@ Schedule::Kind KindOf(const std::string& name) {
 }
 
 TEST(Schedule, MatchesTheGoldenFactorsBitForBit) {
-  std::ifstream file(PARAMO_SOURCE_DIR "/tests/golden/schedules.txt");
+  std::ifstream file(test::SourcePath("tests/golden/schedules.txt"));
   Schedule schedule;
   size_t checked = 0;
   for (std::string text; std::getline(file, text);) {

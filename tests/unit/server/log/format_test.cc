@@ -4,6 +4,7 @@
 
 #include "absl/strings/numbers.h"
 #include "common/hash/crc32c.h"
+#include "tests/paths.h"
 #include "tests/unit/server/log/log_test_util.h"
 
 namespace paramo {
@@ -13,7 +14,7 @@ class LogFormatTest : public LogTest {};
 
 // Lines of "    00a0: 01 02 ... " of a document, in order.
 std::string HexDumpOf(const std::string& document) {
-  std::ifstream in(std::string(PARAMO_SOURCE_DIR) + "/" + document);
+  std::ifstream in(test::SourcePath(document));
   std::string bytes;
   for (std::string line; std::getline(in, line);) {
     uint32_t offset = 0;

@@ -15,6 +15,7 @@
 #include "common/rules/rule_table.h"
 #include "common/update/row_header.h"
 #include "common/update/rule.h"
+#include "tests/paths.h"
 
 namespace paramo {
 namespace {
@@ -132,7 +133,7 @@ struct GoldenCase {
 // Slots are seen through the values that they lead to: a case has 5 steps at
 // least, and those after the first are made with them.
 TEST(ReferenceRule, EveryRuleMatchesTheGoldenVectorsBitForBit) {
-  std::ifstream file(PARAMO_SOURCE_DIR "/tests/golden/rules.txt");
+  std::ifstream file(test::SourcePath("tests/golden/rules.txt"));
   std::set<std::string> seen;
   std::unique_ptr<GoldenCase> golden;
   std::unique_ptr<ReferenceRule> rule;

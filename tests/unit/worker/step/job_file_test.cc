@@ -9,6 +9,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_replace.h"
+#include "tests/paths.h"
 
 namespace paramo {
 namespace {
@@ -130,7 +131,7 @@ TEST(JobFile, ReadsEveryKey) {
 }
 
 TEST(JobFile, TheExampleOfTheReferenceIsValid) {
-  std::ifstream page(PARAMO_SOURCE_DIR "/docs/reference/job_file.md");
+  std::ifstream page(test::SourcePath("docs/reference/job_file.md"));
   std::string line, example;
   while (std::getline(page, line)) {
     if (line.rfind("    ", 0) == 0) example += line.substr(4) + "\n";

@@ -9,6 +9,7 @@
 #include <sstream>
 #include <string>
 
+#include "tests/paths.h"
 #include "worker/job/schedule_factor.h"
 
 namespace paramo {
@@ -97,7 +98,7 @@ Schedule ReadCase(std::istringstream& line) {
 // tests/golden/make_schedules.py says what the lines hold. The factor meets an
 // f32 learning rate, of which 1e-14 is a ten-millionth of the last place.
 TEST(ScheduleFactor, IsThatOfTheGoldenVectors) {
-  std::ifstream file(PARAMO_SOURCE_DIR "/tests/golden/schedules.txt");
+  std::ifstream file(test::SourcePath("tests/golden/schedules.txt"));
   Schedule schedule;
   int factors = 0;
   for (std::string text; std::getline(file, text);) {
