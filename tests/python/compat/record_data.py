@@ -1,5 +1,6 @@
 """Writes the archives of tests/compat for a release.
 
+    export PARAMO_SOURCE=$PWD
     PARAMO_BIN=RELEASE/bin PYTHONPATH=RELEASE/python:tests/python \\
         deploy/python tests/python/compat/record_data.py COMMIT
 
@@ -13,19 +14,22 @@ import tempfile
 from pathlib import Path
 
 import released_curves
-import released_external
 import released_days
+import released_erasures
+import released_external
 import released_key_rows
 import released_limits
 import released_marks
 import released_members
 import released_positions
 import released_recovery
+import released_run_ids
 import released_runs
 import released_scores
 import released_tags
 import released_versions
 import released_worker
+import released_worker_days
 from data import shares_test
 from pytorch.life import released_models
 
@@ -51,6 +55,9 @@ def main(commit):
         "conflict": released_recovery.write_conflict,
         "key_rows": released_key_rows.write,
         "worker": released_worker.write,
+        "days": released_worker_days.write,
+        "erased": released_erasures.write,
+        "run_ids": released_run_ids.write,
         "job": shares_test.write_unfinished_job,
     }
     for name, write in writers.items():

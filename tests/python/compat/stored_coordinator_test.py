@@ -12,7 +12,7 @@ from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
-RELEASES = ["57b2a58d", "1a8d40d2"]
+RELEASES = ["57b2a58d", "1a8d40d2", "52d45c07"]
 
 pytestmark = [
     pytest.mark.in_memory,

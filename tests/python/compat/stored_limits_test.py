@@ -12,7 +12,14 @@ from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
-RELEASES = ["236a64cd", "eea50de8", "5ddf7912", "57b2a58d", "1a8d40d2"]
+RELEASES = [
+    "236a64cd",
+    "eea50de8",
+    "5ddf7912",
+    "57b2a58d",
+    "1a8d40d2",
+    "52d45c07",
+]
 
 
 @pytest.fixture(params=RELEASES)

@@ -12,7 +12,7 @@ import paramo
 
 pytestmark = pytest.mark.in_memory
 
-RELEASES = ["eea50de8", "5ddf7912", "57b2a58d", "1a8d40d2"]
+RELEASES = ["eea50de8", "5ddf7912", "57b2a58d", "1a8d40d2", "52d45c07"]
 
 
 @pytest.mark.parametrize("release", RELEASES)

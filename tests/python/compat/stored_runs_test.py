@@ -1,11 +1,13 @@
 """Labelled runs and external checkpoints that releases since 0.5.0 stored."""
 
 import contextlib
+from pathlib import Path
 
 import pytest
 from archives import unpack, unpacked_cluster
 from support.local_cluster import PatientCluster
 from support.rank_pool import RankPool
+from support.waiting import TIMEOUT
 
 import paramo
 
@@ -14,6 +16,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 import released_external as external  # noqa: E402
 import released_days as daily  # noqa: E402
 import released_marks as marks  # noqa: E402
+import released_run_ids as run_ids  # noqa: E402
 import released_runs as runs  # noqa: E402
 from released_runs import RUN_STEPS, STORED_STEPS  # noqa: E402
 
@@ -26,9 +29,11 @@ RELEASES = [
     "5ddf7912",
     "57b2a58d",
     "1a8d40d2",
+    "52d45c07",
 ]
 DAILY_RELEASES = RELEASES[1:]
 MARKS_RELEASES = RELEASES[2:]
+RUN_ID_RELEASES = RELEASES[6:]
 REMAINING_STEPS = RUN_STEPS - STORED_STEPS
 
 
@@ -214,3 +219,23 @@ def test_interrupted_writes_must_be_repeated(since, tmp_path):
             marks.add_one(model, optimizer)
             assert (model(marks.IDS) == 8).all()
         assert marks.count_marks(cluster) == 0
+
+
+@pytest.mark.parametrize("since", RUN_ID_RELEASES)
+def test_a_run_id_decides_which_run_continues(
+    since: str, tmp_path: Path
+) -> None:
+    with (
+        unpacked_cluster(since, "run_ids", tmp_path),
+        run_ids.cluster_in(tmp_path) as nodes,
+    ):
+        nodes.start()
+        with paramo.connect(nodes.address, timeout=TIMEOUT) as cluster:
+            with run_ids.opened(cluster) as run:
+                assert runs.train(*run) == REMAINING_STEPS
+            # Only the id tells that another label continues this run.
+            run_ids.report(cluster, "tuesday")
+        (trained,) = nodes.cli("history", run_ids.MODEL)
+        (named,) = nodes.cli("history", run_ids.JOB)
+    assert (trained["state"], trained["steps"]) == ("finished", RUN_STEPS)
+    assert (named["label"], named["state"]) == ("monday", "finished")

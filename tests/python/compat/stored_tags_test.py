@@ -12,7 +12,7 @@ import paramo
 
 pytestmark = pytest.mark.in_memory
 
-RELEASES = ["5ddf7912", "57b2a58d", "1a8d40d2"]
+RELEASES = ["5ddf7912", "57b2a58d", "1a8d40d2", "52d45c07"]
 
 
 def check_next_day(nodes):

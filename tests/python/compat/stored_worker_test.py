@@ -1,4 +1,4 @@
-"""Jobs, dates and failed runs that releases since 0.10.0 stored."""
+"""Jobs, dates, failed runs and days that releases since 0.10.0 stored."""
 
 import contextlib
 from pathlib import Path
@@ -6,6 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import released_worker as worker
+import released_worker_days as days
 from archives import unpacked_cluster
 from data import use_tags_test as use_tags
 from support.snapshots import table_names
@@ -15,7 +16,8 @@ import paramo
 
 pytestmark = pytest.mark.in_memory
 
-RELEASES = ["1a8d40d2"]
+RELEASES = ["1a8d40d2", "52d45c07"]
+DAYS_RELEASES = RELEASES[1:]
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -61,3 +63,36 @@ def test_a_failed_run_keeps_its_reason(nodes):
     assert (run["label"], run["state"]) == ("monday", "failed")
     assert worker.FAILURE in run["failed_because"]
     assert worker.FAILURE in str(nodes.cli("cluster", "events"))
+
+
+@pytest.mark.parametrize("release", DAYS_RELEASES)
+def test_days_keep_their_results_and_a_stopped_one_continues(
+    release: str, tmp_path: Path
+) -> None:
+    with (
+        unpacked_cluster(release, "days", tmp_path),
+        contextlib.chdir(tmp_path),
+        worker.cluster_in(tmp_path) as nodes,
+    ):
+        nodes.start()
+        runs = nodes.cli("history", days.MODEL)
+        versions = paramo.Versions(days.MODEL, days.STORE)
+        days.run_day(nodes, days.PROMOTED[0])
+        log = days.run_day(nodes, days.ROLLED_BACK, days.NOT_PROMOTED)
+        assert "moved back" in log
+        log = days.run_day(nodes, days.REFUSED, days.NOT_PROMOTED)
+        assert "share of positives" in log
+        assert len(versions.list()) == days.REFUSED
+        assert versions.get("production").number == days.PROMOTED[-1]
+
+        days.run_day(nodes, days.STOPPED)
+        version = versions.get("production")
+        assert version.number == days.STOPPED
+        wanted = np.loadtxt("scores.txt")
+        assert np.ptp(wanted) > 0.1
+        np.testing.assert_allclose(days.score_production(), wanted, atol=1e-5)
+        # The job has kept its run id, so the history has one run of that day.
+        *earlier, last = nodes.cli("history", days.MODEL)
+        assert len(earlier) == len(runs) - 1
+        assert last["state"] == "finished"
+        assert last["examples"] == version.metrics["train_examples"]

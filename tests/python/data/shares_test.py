@@ -250,6 +250,7 @@ def write_unfinished_job(directory):
         ("5ddf7912", TRAINING_ROWS),
         ("57b2a58d", TRAINING_ROWS),
         ("1a8d40d2", TRAINING_ROWS),
+        ("52d45c07", TRAINING_ROWS),
     ],
 )
 def test_a_released_job_resumes_with_its_survey(job, empty, release, rows):

@@ -156,7 +156,7 @@ def test_a_model_may_allow_absent_columns(model: Model) -> None:
 
 # The first commit still wrote models and versions as release 0.7.0 did.
 @pytest.mark.parametrize(
-    "commit", ["f0704472", "5ddf7912", "57b2a58d", "1a8d40d2"]
+    "commit", ["f0704472", "5ddf7912", "57b2a58d", "1a8d40d2", "52d45c07"]
 )
 def test_a_released_version_keeps_its_scores(
     commit: str, tmp_path: Path

@@ -24,7 +24,8 @@ pytestmark = pytest.mark.in_memory
 
 ARCHIVES = Path(__file__).parents[2] / "compat"
 RELEASES = ["9063798", "a2f3b90", "d2cd986c", "97d8b3fd", "c5e0233e",
-            "236a64cd", "eea50de8", "5ddf7912", "57b2a58d", "1a8d40d2"]
+            "236a64cd", "eea50de8", "5ddf7912", "57b2a58d", "1a8d40d2",
+            "52d45c07"]
 # These archives also hold the tables and snapshots of storage_lifecycle.py.
 LIFECYCLE_RELEASES = RELEASES[1:]
 # These also hold the tables of storage_16bit_sample.py.

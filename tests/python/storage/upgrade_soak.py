@@ -13,7 +13,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-import yaml
 from collectives import strategy_test
 from data import use_tags_test as use_tags
 from support import worker_runs
@@ -107,7 +106,6 @@ with paramo.connect(sys.argv[1], timeout=120) as client:
     for options in {"allow": [1]}, {"exclude": [2]}, {"exclude": [[2]]}:
         print(table.topk([[1]], 1, **options).keys.item())
 """
-VERSION = {"version": 3}  # which the last release requires of a job file
 KEY_ROWS = {
     "optimizer": {"rule": "adam", "lr": 0.01},
     "model": {"kind": "deepfm", "dim": 5, "hidden": [4], "l2": 1},
@@ -458,18 +456,16 @@ def start_worker(job, version):
         return job.start(count=1)
 
 
-def check_model(job, workers, version, ignored=()):
+def check_model(job, workers, version):
     """The release that begins a model decides its first bias."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PARAMO_BIN", BIN[version])
-        job.check(workers, ignored=ignored)
+        job.check(workers)
 
 
 def write_job(nodes, data, root, strategy, **keys):
     job = strategy_test.Job(nodes.address, "job", data, root)
     job.write(strategy, sparse=True, **keys)
-    file = root / "job.yaml"
-    file.write_text(json.dumps(yaml.safe_load(file.read_text()) | VERSION))
     return job
 
 
@@ -510,8 +506,7 @@ def test_a_worker_resumes_the_job_of_a_released_worker(
         for name in "coordinator", "server-1":
             nodes.upgrade(name)
         # A job that began again would train more than the reference does.
-        # The current worker's schema has a further candidate for the delimiter.
-        check_model(job, start_worker(job, "current"), "released", ["schema"])
+        check_model(job, start_worker(job, "current"), "released")
 
 
 def test_an_older_server_is_refused(tmp_path):
@@ -557,7 +552,7 @@ def test_an_older_cluster_upgrades_while_it_is_stopped(tmp_path):
 
 def train_day(version, nodes, day, job, *flags):
     """Trains the model `daily` with l2."""
-    use_tags.write_day("daily", day, **VERSION | job)
+    use_tags.write_day("daily", day, **job)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PARAMO_BIN", BIN[version])
         worker_runs.run(worker_runs.JOB, f"--address={nodes.address}", *flags)
