@@ -39,7 +39,7 @@ namespace {
 constexpr unsigned kStreamNonBlocking = 1;  // CU_STREAM_NON_BLOCKING
 constexpr unsigned kPortable = 1;           // CU_MEMHOSTALLOC_PORTABLE
 constexpr size_t kPinnedBytesMin = 64 << 10;
-constexpr size_t kIdleBytesMax = 256 << 20;  // kept by each GPU
+constexpr size_t kIdleBytesAlwaysKept = 256 << 20;  // by each GPU
 
 void* Library() {
   void* library = ::dlopen("libcuda.so.1", RTLD_NOW | RTLD_LOCAL);
@@ -158,11 +158,15 @@ std::unique_ptr<Pinned> Gpu::Pin(size_t bytes) {
 void Gpu::TakeBack(void* data, size_t capacity) {
   {
     const std::lock_guard lock(mu_);
-    if (idle_bytes_ + capacity <= kIdleBytesMax) {
+    // Pinning is slower than the copy, so a loop must reuse its buffers. One
+    // large array, such as a table's initial rows, must not stay pinned.
+    if (idle_bytes_ + capacity <= kIdleBytesAlwaysKept ||
+        freed_capacities_.contains(capacity)) {
       idle_[capacity].push_back(data);
       idle_bytes_ += capacity;
       return;
     }
+    freed_capacities_.insert(capacity);
   }
   // In a destructor, perhaps at the process' end: what fails is left.
   const Driver& driver = Driver::Get();

@@ -8,6 +8,7 @@
 #include <map>
 #include <memory>
 #include <mutex>
+#include <set>
 #include <vector>
 
 namespace paramo::python {
@@ -46,6 +47,7 @@ class Gpu {
   std::mutex mu_;
   std::map<size_t, std::vector<void*>> idle_;  // by capacity, a power of two
   size_t idle_bytes_ = 0;
+  std::set<size_t> freed_capacities_;  // each is freed only once
 };
 
 class Pinned {
