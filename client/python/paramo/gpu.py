@@ -64,6 +64,10 @@ def staged(rows: Rows, deliver: Callable[[], None]) -> Rows:
 
 def stage(value: Any, name: str, context: Context) -> Rows:
     """Memory to pull into; `deliver` takes it to `value`."""
+    if not _is_writable(value):
+        raise context.invalid(
+            f"{name} is an array of a GPU that is immutable or read-only",
+            "pass a NumPy array, or an array of PyTorch or CuPy")
     array = _open(value, name, context)
     if array.type != "float32":
         raise context.invalid(
@@ -82,6 +86,19 @@ def deliver(parts: Iterable[tuple[Any, ...]]) -> None:
     for _, _, rows, *_ in parts:
         if type(rows) is Staged:
             rows.deliver()
+
+
+def _is_writable(value: Any) -> bool:
+    """Whether the array declares that it may be changed.
+
+    DLPack exports immutable arrays like any others. The CUDA array interface
+    has a read-only flag, which JAX sets.
+    """
+    torch = sys.modules.get("torch")
+    if torch and isinstance(value, torch.Tensor):
+        return True  # its interface raises for tensors that `_open` explains
+    interface = getattr(value, "__cuda_array_interface__", None)
+    return interface is not None and not interface["data"][1]
 
 
 def _open(value: Any, name: str, context: Context) -> Any:

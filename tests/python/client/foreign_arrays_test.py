@@ -47,6 +47,57 @@ def test_an_array_that_dlpack_cannot_share_is_read_but_not_written(table, kind):
         table.pull([1, 2], out=kind())
 
 
+class Immutable:
+    """Exports its memory through DLPack, which does not protect the memory."""
+
+    def __init__(self):
+        self.values = np.ones((2, 4), np.float32)
+
+    def __dlpack_device__(self):
+        return 1, 0
+
+    def __dlpack__(self, **options):
+        return self.values.__dlpack__(**options)
+
+
+class GivesReadOnlyView(Immutable):
+    def __array__(self, dtype=None, copy=None):
+        return np.broadcast_to(self.values, self.values.shape)
+
+
+class GivesCopy(Immutable):
+    def __array__(self, dtype=None, copy=None):
+        return self.values.copy()
+
+
+class UndeclaredOnGpu(Immutable):
+    def __dlpack_device__(self):
+        return 2, 0
+
+
+class ReadOnlyOnGpu(UndeclaredOnGpu):
+    @property
+    def __cuda_array_interface__(self):
+        return {"data": (self.values.ctypes.data, True)}
+
+
+@pytest.mark.parametrize(
+    "kind", [GivesReadOnlyView, GivesCopy, UndeclaredOnGpu, ReadOnlyOnGpu]
+)
+def test_an_immutable_array_is_refused_as_out(cluster, table, name, kind):
+    out = kind()
+    dense = cluster.dense(f"{name}-d", {"w": np.zeros((2, 4), np.float32)})
+    for call in (
+        lambda: table.pull([1, 2], out=out),
+        lambda: table.pull_async([1, 2], out=out).result(),
+        lambda: dense.pull({"w": out}),
+    ):
+        message = "read-only|cannot be written"
+        with pytest.raises(paramo.InvalidArgument, match=message):
+            call()
+    assert_array_equal(out.values, np.ones((2, 4)))
+
+
 @pytest.mark.parametrize(
     "value, hint",
     [

@@ -29,6 +29,8 @@ def has_driver():
 class Elsewhere:
     """An array in memory that is not the host's."""
 
+    __cuda_array_interface__ = {"data": (0, False)}  # not read-only
+
     def __init__(self, kind):
         self.kind = kind
 
