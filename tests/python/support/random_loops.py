@@ -2,6 +2,9 @@
 
 Starting a run costs more than a short loop, so each seed draws one model and
 trains that model with several loops in turn.
+
+Paramo may refuse a selective backward pass. The plain loop then leaves out that
+pass, so equal results also show that the refused pass has changed nothing.
 """
 
 import contextlib
@@ -35,8 +38,8 @@ HABITS = """
     prefetch empty_batch empty_feature skip_call reorder recompute no_grad
     sample_weights learned_weights hook late_hook retain late_retain edit
     late_edit unused weight_hook two_losses towers weight_gradient
-    output_gradient output_as_input accumulate keep_zeros read_gradient
-    drop_gradient scale_gradient freeze change_rate predict
+    output_gradient output_as_input all_gradients accumulate keep_zeros
+    read_gradient drop_gradient scale_gradient freeze change_rate predict
 """.split()
 # PyTorch cannot do these with sparse gradients.
 DENSE_HABITS = ["penalty", "clip_norm", "clip_value", "own_clip"]
@@ -67,14 +70,16 @@ class Loop:
 
     Attributes:
         seen: all that the loop has observed, by a description.
+        refused: the step and the name of each selective pass that did not run.
     """
 
-    def __init__(self, model, optimizer, seed):
+    def __init__(self, model, optimizer, seed, refused=()):
         self._model, self._optimizer = model, optimizer
         self._device, self._draw = model.gain.device, random.Random(seed)
         known = HABITS + DENSE_HABITS * (not model.tables[0].sparse)
         self.habits = self._draw.sample(known, self._draw.randint(3, 12))
         self.seen, self._step, self._retained = {}, 0, []
+        self.refused = set(refused)
 
     def run(self):
         model, optimizer = self._model, self._optimizer
@@ -153,8 +158,7 @@ class Loop:
     def _touch(self, output, when):
         if output.requires_grad and self._does(f"{when}retain"):
             output.retain_grad()
-            if "recompute" not in self.habits:  # see `shared_nodes._mask`
-                self._retained.append(output)
+            self._retained.append(output)
         if output.requires_grad and self._does(f"{when}hook"):
             output.register_hook(lambda grad: grad * -0.5)
         if self._does(f"{when}edit"):
@@ -188,7 +192,7 @@ class Loop:
         self._differentiate(loss, [x for _, x in outputs if x.requires_grad])
         weights = [x.weight for x in self._model.tables]
         if self._does("towers") and all(x.requires_grad for x in weights):
-            loss.backward(inputs=weights[::2])
+            self._select("tower", loss.backward, inputs=weights[::2])
             right.backward(inputs=weights[1::2])
             return
         if self._does("two_losses"):
@@ -206,12 +210,29 @@ class Loop:
         if outputs and self._does("output_gradient"):
             inputs.append(self._draw.choice(outputs))
         options = {"retain_graph": True, "allow_unused": True}
-        for grad in inputs and torch.autograd.grad(loss, inputs, **options):
+        differentiate = functools.partial(torch.autograd.grad, loss, **options)
+        for grad in inputs and self._select("some", differentiate, inputs):
             self._note("selected gradient", grad)
         if outputs and self._does("output_as_input"):
             output = self._draw.choice(outputs)
-            loss.backward(inputs=[output], retain_graph=True)
-            self._note("gradient of an input", output.grad)
+            backward = functools.partial(loss.backward, retain_graph=True)
+            self._select("input", backward, inputs=[output])
+            if output.retains_grad:
+                self._note("gradient of an input", output.grad)
+        trained = [x for x in self._model.parameters() if x.requires_grad]
+        if trained and self._does("all_gradients"):
+            for grad in differentiate(trained):
+                self._note("one of all gradients", grad)
+
+    def _select(self, name, run, inputs):
+        """Returns the results of a pass that Paramo may refuse."""
+        if (self._step, name) not in self.refused:
+            try:
+                return run(inputs=inputs)
+            except paramo.FailedPrecondition as error:
+                assert "defer=False" in error.hint
+                self.refused.add((self._step, name))
+        return ()
 
     def _edit_gradients(self):
         parameters = list(self._model.parameters())
@@ -243,7 +264,7 @@ class Loop:
                     self._note("prediction", output)
 
 
-def compare(cluster, seed, loops, device="cpu"):
+def compare(cluster, seed, loops, device="cpu", defer=True):
     """Twelve seeds in a row cover each rule in each placement."""
     rule, placement = RULES[seed % 3], PLACEMENTS[seed % 4]
     if placement.get("dense") == "external":
@@ -259,18 +280,21 @@ def compare(cluster, seed, loops, device="cpu"):
     with (
         warnings.catch_warnings(),
         remote.distribute(
-            model, optimizer_of(model), cluster, **options
+            model, optimizer_of(model), cluster, defer=defer, **options
         ) as own,
     ):
         warnings.filterwarnings("ignore", ".*(prefetch|[Ss]parse invariant)")
         for number in range(loops):
             # Each loop starts with shared nodes, as a new program does.
             shared_nodes._separate.clear()
-            expected = Loop(plain, reference, f"{seed}/{number}")
-            found = Loop(model, own, f"{seed}/{number}")
+            name = f"{seed}/{number}"
+            found = Loop(model, own, name)
             try:
-                expected.run()
                 found.run()
+                # The graphs after a refusal have no shared node.
+                assert len({step for step, _ in found.refused}) <= int(defer)
+                expected = Loop(plain, reference, name, found.refused)
+                expected.run()
                 _assert_close(found.seen, expected.seen)
             except Exception:
                 print(f"loop {number} of seed {seed} has {found.habits}")

@@ -184,8 +184,8 @@ def distribute(
         defer: a table pulls when an output is first used, so that all tables
             called until then share one request. With False, each call pulls.
             Pass False if a C++ extension reads a table's output without being
-            a registered operator. On an untested release of PyTorch, each call
-            pulls.
+            a registered operator, or if a backward pass selects only some
+            tables. On an untested release of PyTorch, each call pulls.
         dense: with "allreduce", the workers keep the dense layers and run
             their optimizer, and the result is a `HybridOptimizer`. With
             "external", they stay with DDP, FSDP2 or another wrapper of PyTorch,

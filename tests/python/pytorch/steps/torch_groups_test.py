@@ -44,6 +44,7 @@ class Program:
         self.tables, self.optimizer = tables, optimizer
         self.random, self.results, self.hooks = random.Random(seed), [], []
         self.ids = torch.Generator().manual_seed(seed)
+        self.has_selected = False
 
     def outputs(self):
         """Mostly makes the calls of the last pass, so that they are grouped."""
@@ -74,11 +75,20 @@ class Program:
         self.loss(outputs).backward(retain_graph=True)
         self.loss(outputs).backward()
 
+    def select_all_once(self):
+        """Ends the sharing of nodes, so that a pass may select one table."""
+        if not self.has_selected:
+            self.has_selected = True
+            weights = [x for x in self.tables.parameters() if x.requires_grad]
+            self.loss(self.outputs()).backward(inputs=weights)
+
     def one_gradient(self):
+        self.select_all_once()
         weight, loss = self.tables[0].weight, self.loss(self.outputs())
         self.results.append(torch.autograd.grad(loss, weight)[0].tolist())
 
     def one_input(self):
+        self.select_all_once()
         self.loss(self.outputs()).backward(inputs=[self.tables[0].weight])
 
     def predict(self):

@@ -1,5 +1,7 @@
-"""Tables that share an autograd node behave like separate modules."""
+"""Tables that share an autograd node behave like separate modules, or refuse a
+selective backward pass."""
 
+import contextlib
 import copy
 import math
 import random
@@ -19,16 +21,27 @@ from paramo.torch.step import shared_nodes  # noqa: E402
 IDS = torch.arange(3)
 
 
-@pytest.fixture
-def models(cluster, name):
-    """Yields two plain tables, and their copies, which will share a node."""
+@contextlib.contextmanager
+def distributed(cluster, name, **options):
+    """Yields two plain tables, and their copies on the servers."""
     plain = nn.ModuleList(nn.Embedding(5, 2) for _ in range(2))
     model = copy.deepcopy(plain)
     sgd = torch.optim.SGD(model.parameters(), 0.1)
-    with remote.distribute(model, sgd, cluster, name=name):
+    with remote.distribute(model, sgd, cluster, name=name, **options):
+        yield plain, model
+
+
+@pytest.fixture
+def models(cluster, name):
+    """Yields the result of `distributed`, whose copies will share a node."""
+    with distributed(cluster, name) as (plain, model):
         count_nodes(model)
         assert count_nodes(model) == 1
         yield plain, model
+
+
+def refused():
+    return pytest.raises(paramo.FailedPrecondition, match="defer=False")
 
 
 def count_nodes(model):
@@ -76,9 +89,8 @@ def the_outputs_are_roots(model, left, right):
 
 
 def an_unused_output_is_selected(model, left, right):
-    with pytest.raises(RuntimeError, match="allow_unused") as raised:
-        torch.autograd.grad(left.sin().sum(), right)
-    assert raised.type is RuntimeError
+    [grad] = torch.autograd.grad(left.sin().sum(), right, allow_unused=True)
+    assert grad is None
     return [right]
 
 
@@ -98,7 +110,7 @@ def another_tables_edited_output_is_retained(model, left, right):
 
 
 def an_input_is_edited(model, left, right):
-    (left + right).sum().backward(inputs=[right], retain_graph=True)
+    (right + 1).sum().backward(inputs=[right], retain_graph=True)
     right.add_(right.grad).sin().sum().backward()
     return [right.grad, model[1].weight.grad]
 
@@ -115,28 +127,106 @@ def an_unused_table_has_hooks(model, left, right):
     return seen
 
 
+def all_weights_are_selected(model, left, right):
+    right.register_hook(lambda grad: grad * 3)
+    return torch.autograd.grad((left * right).sum(), list(model.parameters()))
+
+
+def all_outputs_are_selected(model, left, right):
+    right.register_hook(lambda grad: grad * 3)
+    return torch.autograd.grad((left * right.sin()).sum(), [left, right])
+
+
+def only_a_later_activation_is_selected(model, left, right):
+    hidden = left.sin()
+    return torch.autograd.grad((hidden * right).sum(), hidden)
+
+
+def each_loss_uses_one_table(model, left, right):
+    losses = left.sin().sum(), right.sin().sum()
+    for loss, table in zip(losses, model, strict=True):
+        loss.backward(inputs=[table.weight])
+    return [x.weight.grad for x in model]
+
+
+PARTIAL_PROGRAMS = [
+    each_tower_has_its_pass,
+    one_output_is_differentiated,
+    a_hooked_output_and_another_table_are_selected,
+    a_layer_and_another_table_are_selected,
+    the_outputs_are_roots,
+    an_unused_output_is_selected,
+    another_tables_edited_output_is_retained,
+]
+
+
+def run(model, program):
+    model.zero_grad()
+    return [x.tolist() for x in program(model, *[x(IDS) for x in model])]
+
+
+def compare(models, program):
+    expected, found = (run(model, program) for model in models)
+    assert expected
+    torch.testing.assert_close(found, expected, rtol=1e-5, atol=1e-6)
+
+
 @pytest.mark.parametrize(
     "program",
     [
-        each_tower_has_its_pass,
-        one_output_is_differentiated,
-        a_hooked_output_and_another_table_are_selected,
-        a_layer_and_another_table_are_selected,
-        the_outputs_are_roots,
-        an_unused_output_is_selected,
         a_retained_output_is_edited,
-        another_tables_edited_output_is_retained,
         an_input_is_edited,
         an_unused_table_has_hooks,
+        all_weights_are_selected,
+        all_outputs_are_selected,
+        only_a_later_activation_is_selected,
+        each_loss_uses_one_table,
     ],
 )
 def test_gradients_match_pytorch(models, program):
-    expected, found = (
-        [x.tolist() for x in program(own, *[table(IDS) for table in own])]
-        for own in models
-    )
-    assert expected
-    torch.testing.assert_close(found, expected, rtol=1e-5, atol=1e-6)
+    compare(models, program)
+
+
+@pytest.mark.parametrize("program", PARTIAL_PROGRAMS)
+def test_a_part_of_a_shared_node_is_refused_once(models, program):
+    with refused():
+        run(models[1], program)
+    compare(models, program)
+
+
+def test_a_refused_pass_changes_nothing(models):
+    def program(model, left, right):
+        seen, hidden = [], right.sin()
+        hidden.register_hook(seen.append)
+        loss = (left * hidden).sum()
+        if model is models[1]:
+            with refused():
+                loss.backward(inputs=[left])
+        assert not left.retains_grad
+        loss.backward()
+        return [*seen, *(x.weight.grad for x in model)]
+
+    compare(models, program)
+
+
+def test_the_weight_of_an_expected_call_is_part_of_its_node(models):
+    model = models[1]
+    with refused():
+        model[0](IDS).sin().sum().backward(inputs=[model[1].weight])
+
+
+def test_defer_false_lets_any_pass_select_some_tables(cluster, name):
+    with distributed(cluster, name, defer=False) as models:
+        for program in PARTIAL_PROGRAMS:
+            shared_nodes._separate.clear()  # as in a new program
+            count_nodes(models[1])
+            compare(models, program)
+
+
+def test_a_loop_may_select_some_tables_from_its_first_batch(cluster, name):
+    with distributed(cluster, name) as models:
+        for program in PARTIAL_PROGRAMS:
+            compare(models, program)
 
 
 def take_random_pass(model, seed):
@@ -161,17 +251,26 @@ def take_random_pass(model, seed):
 
 
 def test_random_first_passes_match_pytorch(models):
+    """A refused pass must match after another forward pass."""
+    plain, model = models
+    refusals = 0
     for seed in range(100):
         shared_nodes._separate.clear()  # as in a new program
-        expected, found = ({seed: take_random_pass(x, seed)} for x in models)
+        try:
+            found = {seed: take_random_pass(model, seed)}
+        except paramo.FailedPrecondition:
+            refusals += 1
+            found = {seed: take_random_pass(model, seed)}
+        expected = {seed: take_random_pass(plain, seed)}
         torch.testing.assert_close(found, expected, rtol=1e-4, atol=1e-4)
+    assert 0 < refusals < 70
 
 
 def test_only_a_pass_that_selects_a_table_ends_the_sharing(models):
     model, gain = models[1], torch.ones((), requires_grad=True)
-    for selected, nodes in (gain, 1), (model[0].weight, 2):
+    for selected, nodes in ([gain], 1), (list(model.parameters()), 2):
         loss = (model[0](IDS) * model[1](IDS) * gain).sum()
-        loss.backward(inputs=[selected])
+        loss.backward(inputs=selected)
         assert count_nodes(model) == nodes
 
 
@@ -182,7 +281,7 @@ def test_a_freed_tower_fails_only_the_first_pass_with_a_remedy(models):
         loss = (left * hidden).sum()
         return torch.autograd.grad(loss, model[0].weight)[0].tolist()
 
-    with pytest.raises(paramo.FailedPrecondition, match="defer=False"):
+    with refused():
         gradient(models[1])
     assert gradient(models[1]) == gradient(models[0])
 

@@ -6,15 +6,13 @@ share that node, the pass also runs the layers of the other tables.
 
 Tables therefore stop sharing nodes at the first selective pass that names a
 table. A graph that already exists cannot be changed. A pass through such a
-graph sends only zeros through the other layers, and does not free the graph.
+graph is refused if it would reach the output of a table that it does not name.
 """
 
 from __future__ import annotations
 
-import functools
 import weakref
 from collections.abc import Iterator, Sequence
-from itertools import compress
 from typing import Any
 
 import torch
@@ -65,34 +63,54 @@ def _run_pass(
     *args: Any,
     **kwargs: Any,
 ) -> Any:
-    selection = _Selection(bool(kwargs.get("accumulate_grad")))
     if inputs:
-        roots, grads = selection.isolate(roots, grads, inputs)
-        if selection.accumulates:
+        _inspect_selection(roots, inputs)
+        if kwargs.get("accumulate_grad"):
             inputs = _retain_outputs(inputs)
     if retained.outputs:
-        retained.renew_hooks(selection.masked)
-    try:
-        keeps_graph = keeps_graph or selection.is_wider
-        results = run(
-            roots, grads, keeps_graph, creates_graph, inputs, *args, **kwargs
-        )
-    except RuntimeError as error:
-        may_be_cause = selection.is_wider and type(error) is RuntimeError
-        if not may_be_cause or "allow_unused" in str(error):
-            raise
+        retained.renew_hooks()
+    return run(
+        roots, grads, keeps_graph, creates_graph, inputs, *args, **kwargs
+    )
+
+
+@torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+def _inspect_selection(roots: Sequence[Any], inputs: Sequence[Any]) -> None:
+    """Ends the sharing if the pass names a table. Raises if the pass would
+    compute a gradient that separate modules would not compute."""
+    edges = set(map(_edge, inputs)) - {_LEAF}
+    leaves = {id(x) for x in inputs} | {_leaf_id(x) for x, _ in edges}
+    by_weight = {rows for x in leaves if (rows := by_handle.get(x))}
+    by_output = {x.rows for node, _ in edges for x in calls_of(node) if x}
+    if not (clusters := {rows.cluster for rows in by_weight | by_output}):
+        return
+    _separate.update(x for x in all_rows() if x.cluster in clusters)
+    unselected: set[_Edge] = set()
+    for ref in list(_shared):
+        if (node := ref()) is not None:
+            unselected |= _unselected_outputs(node, by_weight, edges)
+    if unselected and not unselected.isdisjoint(_edges_below(roots)):
         raise FailedPrecondition(
-            "this backward pass selects some tables, but also had to run the "
-            f"layers of other tables, and has failed: {error}",
+            "this backward pass selects only some of the tables whose "
+            "deferred lookups share an autograd node",
             action="compute gradients",
             hint="pass defer=False to paramo.torch.distribute",
-        ) from error
-    finally:
-        for hook in selection.hooks:
-            hook.remove()
-    if not selection.captured:
-        return results
-    return tuple(map(selection.captured.get, map(_edge, inputs), results))
+        )
+
+
+def _unselected_outputs(
+    node: Any, by_weight: set[Rows], edges: set[_Edge]
+) -> set[_Edge]:
+    """Returns the outputs that autograd would differentiate only because they
+    share `node` with a selected weight or output."""
+    called = {(node, i): x.rows for i, x in enumerate(calls_of(node)) if x}
+    # The node also leads to the weights of expected calls that never came.
+    tables = {by_handle.get(_leaf_id(x)) for x, _ in node.next_functions}
+    if not by_weight.isdisjoint(tables):
+        # Selecting the output instead of the weight does not suffice, because
+        # `autograd.grad` omits the effect of an input's hooks if its node runs.
+        return {edge for edge, rows in called.items() if rows not in by_weight}
+    return set() if edges.isdisjoint(called) else called.keys() - edges
 
 
 @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
@@ -103,111 +121,6 @@ def _retain_outputs(inputs: Sequence[Any]) -> tuple[Any, ...]:
         if type(tensor) is Deferred and tensor._shares_node and tensor.grad_fn:
             tensor.retain_grad()
             results[index] = get_gradient_edge(tensor)
-    return tuple(results)
-
-
-class _Selection:
-    """Gives one backward pass the results that separate modules would give.
-
-    Attributes:
-        accumulates: the pass is a `backward`, and not an `autograd.grad`.
-        is_wider: the pass runs more nodes than with separate modules.
-        masked: the nodes that the pass gives only gradients of zero.
-        hooks: the caller removes these hooks after the pass.
-        captured: gradients that replace the results of `autograd.grad`.
-    """
-
-    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
-    def __init__(self, accumulates: bool) -> None:
-        self.accumulates = accumulates
-        self.is_wider = False
-        self.masked: set[Any] = set()
-        self.hooks: list[Any] = []
-        self.captured: dict[_Edge, Tensor] = {}
-
-    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
-    def isolate(self, roots: Any, grads: Any, inputs: Any) -> tuple[Any, ...]:
-        """Returns the roots that the pass needs, and their gradients."""
-        edges = set(map(_edge, inputs)) - {_LEAF}
-        leaves = {id(x) for x in inputs} | {_leaf_id(x) for x, _ in edges}
-        leaves.discard(0)
-        tables = [rows for x in leaves if (rows := by_handle.get(x))]
-        tables += [x.rows for node, _ in edges for x in calls_of(node) if x]
-        if clusters := {rows.cluster for rows in tables}:
-            _separate.update(x for x in all_rows() if x.cluster in clusters)
-        if not (clusters and _shared):
-            return roots, grads
-        are_needed = self._mask_graph(list(map(_edge, roots)), edges, leaves)
-        if not any(are_needed):  # autograd refuses a pass without roots
-            return roots, grads
-        return tuple(tuple(compress(x, are_needed)) for x in (roots, grads))
-
-    def _mask_graph(
-        self, roots: list[_Edge], inputs: set[_Edge], leaves: set[int]
-    ) -> list[bool]:
-        """Masks the gradients that separate modules would not compute. Returns
-        whether each root leads to an input."""
-        shared = {ref() for ref in list(_shared)}
-        # Separate modules would reach only the `needed` nodes, and the `edges`
-        # of shared nodes. This pass also reaches the other `reached` nodes.
-        reached = {node for node, _ in inputs}
-        needed = reached - shared
-        edges = set(inputs)
-        for node in _children_first([node for node, _ in roots]):
-            following = node.next_functions
-            if _leaf_id(node) in leaves:
-                reached.add(node)
-                needed.add(node)
-            if not any(child in reached for child, _ in following):
-                continue
-            reached.add(node)
-            if node in shared:
-                weights = enumerate(following[1:])
-                used = {(node, i) for i, (x, _) in weights if x in needed}
-                edges |= used
-                self._capture(node, inputs - used)
-                continue
-            masked = {}
-            must_run = self.accumulates and node in needed
-            for index, edge in enumerate(following):
-                if edge[0] in needed or edge in edges:
-                    must_run = True
-                elif edge[0] in reached:
-                    masked[index] = edge[0] in shared
-            if masked:
-                hook = functools.partial(_mask, masked)
-                self.hooks.append(node.register_hook(hook))
-            if must_run:
-                needed.add(node)
-            else:
-                self.is_wider = True
-                self._capture(node, inputs)
-        self.masked = reached - needed - shared
-        return [x == _LEAF or x[0] in needed or x in edges for x in roots]
-
-    def _capture(self, node: Any, inputs: set[_Edge]) -> None:
-        """Records the gradients of the node's `inputs` after their hooks.
-
-        The result of `autograd.grad` includes the effect of an input's hooks
-        only if the input's node does not run.
-        """
-        own = [edge for edge in inputs if edge[0] is node]
-
-        def record(grads: Any) -> None:
-            found = ((edge, grads[edge[1]]) for edge in own)
-            self.captured.update(x for x in found if x[1] is not None)
-
-        if own and not self.accumulates:
-            self.hooks.append(node.register_prehook(record))
-
-
-def _mask(masked: dict[int, bool], grads: Any, _: Any) -> tuple[Any, ...]:
-    """Gives None to a table's output, whose hooks then do not run. Other
-    tensors get zeros, because the program's hooks may fail on None."""
-    results = list(grads)
-    for index, is_output in masked.items():
-        if (grad := grads[index]) is not None:
-            results[index] = None if is_output else torch.zeros_like(grad)
     return tuple(results)
 
 
@@ -222,19 +135,16 @@ def _edge(value: Any) -> _Edge:
 
 def _leaf_id(node: Any) -> int:
     """Returns the id of the tensor whose gradient a node accumulates, or 0."""
-    is_leaf = not node.next_functions and hasattr(node, "variable")
+    is_leaf = hasattr(node, "variable") and not node.next_functions
     return id(node.variable) if is_leaf else 0
 
 
-def _children_first(roots: Sequence[Any]) -> Iterator[Any]:
-    """Yields each node of a graph after all the nodes that it leads to."""
+def _edges_below(roots: Sequence[Any]) -> Iterator[_Edge]:
+    """Yields the edges of a pass's roots, and all edges that follow them."""
     seen = {None}
-    stack = [(node, False) for node in roots]
+    stack = list(map(_edge, roots))
     while stack:
-        node, is_expanded = stack.pop()
-        if is_expanded:
-            yield node
-        elif node not in seen:
+        yield (edge := stack.pop())
+        if (node := edge[0]) not in seen:
             seen.add(node)
-            stack.append((node, True))
-            stack += [(child, False) for child, _ in node.next_functions]
+            stack += node.next_functions

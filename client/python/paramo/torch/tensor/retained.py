@@ -17,19 +17,17 @@ outputs = weakref.WeakValueDictionary[int, Any]()  # by their ids
 
 
 @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
-def renew_hooks(masked: set[Any]) -> None:
+def renew_hooks() -> None:
     """Makes each output's hook the last one of the output's present node.
 
-    Call this before each backward pass. An output whose node is in `masked`
-    retains nothing from that pass.
+    Call this before each backward pass.
     """
     for ref in outputs.valuerefs():
         if (output := ref()) is not None and not output.is_leaf:
             if handle := vars(output).get("_retaining"):
                 handle.remove()
-            if output.grad_fn not in masked:
-                hook = functools.partial(_accumulate, ref)
-                output._retaining = output.register_hook(hook)
+            hook = functools.partial(_accumulate, ref)
+            output._retaining = output.register_hook(hook)
 
 
 def _accumulate(ref: weakref.ref[Any], grad: Tensor) -> None:
