@@ -5,6 +5,7 @@ import itertools
 import os
 import shutil
 import signal
+import sys
 import tempfile
 import threading
 from multiprocessing.util import Finalize
@@ -83,6 +84,14 @@ def _skip_preallocation():
 def isolation(request):
     with isolated(request.node.name):
         yield
+
+
+@pytest.fixture(autouse=True)
+def no_stream_races():
+    """Fails a test in which the PyTorch test device has found a race."""
+    yield
+    if device := sys.modules.get("counting_device"):
+        device.check_races()
 
 
 @pytest.fixture

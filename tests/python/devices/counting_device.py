@@ -1,6 +1,6 @@
 """The device of the tests named devices_*_test.py.
 
-`DEVICE` is the test device of counting_device.cc, or a GPU if
+`DEVICE` is the test device in the folder `backend`, or a GPU if
 $PARAMO_TEST_DEVICE is "cuda". PyTorch supports one kind of accelerator in a
 process, and must know it before the first backward pass, so importing this
 module registers the device.
@@ -10,11 +10,13 @@ import contextlib
 import ctypes
 import dataclasses
 import fcntl
+import functools
 import hashlib
 import os
 import subprocess
 import time
 import types
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
@@ -53,14 +55,63 @@ def counting():
         setattr(counts, name, total - getattr(before, name))
 
 
+def touch(
+    reads: Iterable[torch.Tensor], writes: Iterable[torch.Tensor]
+) -> None:
+    """Notes that a kernel outside PyTorch uses tensors on the current stream.
+
+    Raises RuntimeError for a race. Ignores tensors of the host or of a GPU.
+    """
+    if _library is None:
+        return
+    with torch._C.DisableTorchFunction():
+        read, written = [x._cdata for x in reads], [x._cdata for x in writes]
+    tensors = (ctypes.c_void_p * (len(read) + len(written)))(*read, *written)
+    if race := _library.Touch(tensors, len(read), len(written)):
+        raise RuntimeError(race.decode())
+
+
+def take_races() -> list[str]:
+    """Returns the races of all threads since the last call."""
+    return _library.TakeRaces().decode().splitlines() if _library else []
+
+
+def check_races() -> None:
+    """Fails if there was a race. conftest.py calls this after every test."""
+    if races := take_races():
+        raise AssertionError("\n".join(dict.fromkeys(races)))
+
+
+@contextlib.contextmanager
+def capturing() -> Iterator[None]:
+    """Runs the block as `torch.cuda.graph` does, on a stream that captures.
+
+    The test device still runs the kernels, but refuses to wait for that stream.
+    """
+    if _library is None:
+        with torch.cuda.graph(torch.cuda.CUDAGraph()):
+            yield
+        return
+    torch.accelerator.synchronize()
+    with _on_stream(_Stream(DEVICE)):
+        _library.SetCapturing(True)
+        try:
+            yield
+        finally:
+            _library.SetCapturing(False)
+            torch.accelerator.synchronize()  # a real capture runs nothing
+
+
 def _compile():
-    source, root = Path(__file__).with_suffix(".cc"), torch.__path__[0]
+    here, root = Path(__file__).resolve().parent, torch.__path__[0]
+    source = here / "backend" / "counting_device.cc"
     abi = int(torch.compiled_with_cxx11_abi())
     flags = [
-        *("-std=c++20", "-shared", "-fPIC", f"-D_GLIBCXX_USE_CXX11_ABI={abi}"),
+        *("-std=c++23", "-shared", "-fPIC", f"-D_GLIBCXX_USE_CXX11_ABI={abi}"),
         *(f"-isystem{root}/include", f"-L{root}/lib", "-lc10", "-ltorch_cpu"),
     ]
-    key = repr((source.read_text(), flags, torch.__version__)).encode()
+    texts = [x.read_text() for x in [source, *sorted(here.glob("backend/*.h"))]]
+    key = repr((texts, flags, torch.__version__)).encode()
     cache = Path(os.getenv("XDG_CACHE_HOME") or Path.home() / ".cache")
     directory = cache / "paramo" / "counting_device"
     directory.mkdir(parents=True, exist_ok=True)
@@ -69,25 +120,60 @@ def _compile():
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not library.exists():
             partial = library.with_suffix(".partial")
-            subprocess.run(["c++", source, "-o", partial, *flags], check=True)
+            command = ["c++", f"-I{here.parents[2]}", source, "-o", partial]
+            subprocess.run([*command, *flags], check=True)
             partial.rename(library)
     return library
 
 
-class _Event(torch.Event):
-    """The device runs each kernel at once, so its clock is the host's."""
+def _load() -> ctypes.CDLL:
+    library = ctypes.CDLL(_compile())
+    library.Touch.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_size_t
+    library.Touch.restype = library.TakeRaces.restype = ctypes.c_char_p
+    library.IsCapturing.restype = ctypes.c_bool
+    return library
 
-    def record(self, stream=None):
+
+class _Event(torch.Event):
+    """The device runs each kernel at once, so its time is the host's."""
+
+    def record(self, stream: torch.Stream | None = None) -> None:
+        super().record(stream)
         self.time = time.perf_counter()
 
-    def elapsed_time(self, end):
+    def elapsed_time(self, end: "_Event") -> float:
+        if not (self.query() and end.query()):
+            raise RuntimeError("both events must be complete")
         return 1000 * (end.time - self.time)
 
-    def query(self):
-        return True
 
-    def synchronize(self):
-        torch.Stream("counting:0").synchronize()
+class _Stream(torch.Stream):
+    """The method of the base class refuses a subclass of `torch.Event`."""
+
+    def record_event(self, event: torch.Event | None = None) -> torch.Event:
+        event = _Event() if event is None else event
+        event.record(self)
+        return event
+
+
+@contextlib.contextmanager
+def _on_stream(stream: torch.Stream | None) -> Iterator[None]:
+    previous = _current_stream()
+    torch.accelerator.set_stream(previous if stream is None else stream)
+    try:
+        yield
+    finally:
+        torch.accelerator.set_stream(previous)
+
+
+def _current_stream(_device: object = None) -> _Stream:
+    return _stream_of(torch.accelerator.current_stream(0).stream_id)
+
+
+@functools.cache
+def _stream_of(stream_id: int) -> _Stream:
+    kind = torch.accelerator.current_stream(0).device_type
+    return _Stream(stream_id=stream_id, device_index=0, device_type=kind)
 
 
 def _add_autocast():
@@ -117,7 +203,7 @@ def _add_autocast():
 def _register():
     """Adds `torch.counting`, with the part of `torch.cuda` that tests reach."""
     torch.utils.rename_privateuse1_backend("counting")
-    library = ctypes.CDLL(_compile())
+    library = _load()
     module = types.ModuleType("torch.counting")
     vars(module).update(
         is_available=lambda: True,
@@ -132,10 +218,12 @@ def _register():
         set_rng_state=lambda state, _=None: torch.set_rng_state(state),
         libraries=_add_autocast() if torch.__version__ >= "2.5" else (),
         Event=_Event,
-        Stream=lambda *_, **__: torch.Stream("counting:0"),
-        current_stream=lambda _=None: torch.Stream("counting:0"),
-        synchronize=lambda _=None: torch.Stream("counting:0").synchronize(),
-        stream=contextlib.nullcontext,
+        Stream=_Stream,
+        current_stream=_current_stream,
+        default_stream=lambda _=None: _stream_of(0),
+        is_current_stream_capturing=library.IsCapturing,
+        synchronize=lambda _=None: torch.accelerator.synchronize(),
+        stream=_on_stream,
         device=contextlib.nullcontext,
     )
     torch._register_device_module("counting", module)

@@ -10,7 +10,7 @@ from unittest import mock
 
 import torch
 import torch.distributed.checkpoint as dcp
-from counting_device import DEVICE
+from counting_device import DEVICE, check_races
 from device_group import taking_cpu_tensors
 from torch import distributed, nn
 from torch.distributed import fsdp
@@ -86,6 +86,7 @@ class Job(contextlib.ExitStack):
 
     def __init__(self, settings, address=None, name=None):
         super().__init__()
+        self.callback(check_races)  # a rank's process has no fixtures
         self.settings, self.has_paramo = settings, address is not None
         self.device = torch.empty(0, device=DEVICE.type).device
         self.is_sharded = settings.placement.startswith("fsdp")

@@ -1,219 +1,30 @@
 // A PyTorch device that runs the CPU's kernels; counting_device.py loads it.
 //
 // As CUDA does, it refuses operands on two devices and completes a non-blocking
-// copy only at the next wait. It does not model the order among streams.
+// copy only at a wait. It reports uses of memory that its streams do not order.
+// The other parts are headers, so that PyTorch's headers are compiled once.
 #include <ATen/core/Tensor.h>
 #include <ATen/core/dispatch/Dispatcher.h>
 #include <ATen/detail/PrivateUse1HooksInterface.h>
-#include <c10/core/CPUAllocator.h>
-#include <c10/core/impl/alloc_cpu.h>
 #include <torch/library.h>
 
 #include <algorithm>
-#include <atomic>
 #include <cstring>
-#include <ctime>
-#include <mutex>
 #include <set>
 #include <string>
 #include <utility>
 #include <vector>
 
+#include "tests/python/devices/backend/counts.h"
+#include "tests/python/devices/backend/guard.h"
+#include "tests/python/devices/backend/memory.h"
+#include "tests/python/devices/backend/operands.h"
+#include "tests/python/devices/backend/races.h"
+#include "tests/python/devices/backend/stream_order.h"
+#include "tests/python/devices/backend/waits.h"
+
+namespace counting {
 namespace {
-
-using at::Tensor;
-using c10::Device;
-using c10::Storage;
-using c10::Stream;
-
-constexpr c10::DeviceType kType = c10::DeviceType::PrivateUse1;
-const Device kDevice(kType, 0);
-
-// PyTorch's backends are global, and so is their state.
-std::atomic<int64_t> uploads, downloads, waits, operators, nanoseconds;
-
-// Adds the processor time of its scope to `nanoseconds`. With a GPU, the host
-// would not do that work.
-class DeviceWork {
- public:
-  DeviceWork() : start_(depth_++ == 0 ? Now() : 0) {}
-  ~DeviceWork() {
-    if (--depth_ == 0) nanoseconds += Now() - start_;
-  }
-
- private:
-  static int64_t Now() {
-    timespec now{};
-    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
-    return now.tv_sec * 1'000'000'000 + now.tv_nsec;
-  }
-
-  static inline thread_local int depth_ = 0;
-  const int64_t start_;
-};
-
-// Fills new memory with NaN, so that reading it shows in the results.
-class Allocator final : public c10::Allocator {
- public:
-  explicit Allocator(Device device) : device_(device) {}
-  c10::DataPtr allocate(size_t bytes) override {
-    const DeviceWork work;
-    void* data = c10::alloc_cpu(bytes);
-    if (bytes > 0) std::memset(data, 0xff, bytes);
-    return {data, data, &c10::free_cpu, device_};
-  }
-  void copy_data(void* to, const void* from, size_t bytes) const override {
-    default_copy_data(to, from, bytes);
-  }
-
- private:
-  const Device device_;
-};
-
-Allocator device_allocator(kDevice);
-Allocator pinned_allocator(c10::kCPU);
-
-bool IsPinned(const Tensor& tensor) {
-  return tensor.storage().allocator() == &pinned_allocator;
-}
-
-// The non-blocking copies since the last wait.
-class PendingCopies {
- public:
-  void Add(const Tensor& host, const Tensor& values, bool is_download) {
-    Copy copy{host.variable_data(), values.clone(), is_download};
-    const std::lock_guard lock(mutex_);
-    copies_.push_back(std::move(copy));
-  }
-
-  void Complete() {
-    const c10::InferenceMode any_tensor_is_writable;
-    std::vector<Copy> done;  // freed outside the lock, which may take the GIL
-    const std::lock_guard lock(mutex_);
-    done.swap(copies_);
-    for (const Copy& copy : done) {
-      if (copy.is_download) {
-        copy.host.copy_(copy.values);
-      } else {
-        TORCH_CHECK(Bytes(copy.host).equal(Bytes(copy.values)),
-                    "pinned memory changed during its upload");
-      }
-    }
-  }
-
- private:
-  struct Copy {
-    Tensor host, values;
-    bool is_download;
-  };
-
-  static Tensor Bytes(const Tensor& tensor) {
-    return tensor.contiguous().view(-1).view(at::kByte);
-  }
-
-  std::mutex mutex_;
-  std::vector<Copy> copies_;
-};
-
-PendingCopies& pending = *new PendingCopies;  // outlives the interpreter
-
-void Wait() {
-  const DeviceWork work;
-  ++waits;
-  pending.Complete();
-}
-
-void CopyShape(const Tensor& from, const Tensor& to) {
-  to.unsafeGetTensorImpl()->set_sizes_and_strides(from.sizes(), from.strides(),
-                                                  from.storage_offset());
-}
-
-Tensor Alias(const Tensor& like, Storage storage, c10::DispatchKey key) {
-  Tensor alias = at::detail::make_tensor<c10::TensorImpl>(
-      std::move(storage), c10::DispatchKeySet(key), like.dtype());
-  CopyShape(like, alias);
-  return alias;
-}
-
-// Presents one operator's arguments as CPU tensors on the same memory, and its
-// results as tensors of the device.
-class Operands {
- public:
-  Tensor ToHost(const Tensor& tensor) {
-    if (!tensor.defined()) return tensor;
-    if (tensor.device().type() != kType) {
-      host_arrays_ += tensor.dim() > 0;
-      return tensor;
-    }
-    for (const auto& [device, host] : tensors_) {
-      if (device.is_same(tensor)) return host;
-    }
-    tensors_.emplace_back(
-        tensor, Alias(tensor, ToHost(tensor.storage()), c10::DispatchKey::CPU));
-    return tensors_.back().second;
-  }
-
-  Storage ToHost(const Storage& storage) {
-    for (const auto& [device, host] : storages_) {
-      if (device.is_alias_of(storage)) return host;
-    }
-    void* data = storage.mutable_data();
-    storages_.emplace_back(
-        storage, Storage(Storage::use_byte_size_t(), storage.nbytes(),
-                         {data, Device(c10::kCPU)}, c10::GetCPUAllocator(),
-                         /*resizable=*/true));
-    return storages_.back().second;
-  }
-
-  Tensor ToDevice(const Tensor& tensor) {
-    if (!tensor.defined()) return tensor;
-    for (const auto& [device, host] : tensors_) {
-      if (host.is_same(tensor)) return device;
-    }
-    return Alias(tensor, ToDevice(tensor.storage()),
-                 c10::DispatchKey::PrivateUse1);
-  }
-
-  // Follows the operator where it has resized an argument or set its storage.
-  void UpdateArguments() {
-    for (const auto& [device, host] : storages_) {
-      if (device.data() == host.data()) continue;
-      device.set_data_ptr_noswap(Clone(host));
-      device.set_nbytes(host.nbytes());
-    }
-    for (const auto& [device, host] : tensors_) {
-      Storage storage = ToDevice(host.storage());
-      if (!storage.is_alias_of(device.storage()) ||
-          device.sizes() != host.sizes() ||
-          device.strides() != host.strides() ||
-          device.storage_offset() != host.storage_offset()) {
-        device.unsafeGetTensorImpl()->set_storage_keep_dtype(storage);
-        CopyShape(host, device);
-      }
-    }
-  }
-
-  int host_arrays() const { return host_arrays_; }
-
- private:
-  static c10::DataPtr Clone(const Storage& storage) {
-    c10::DataPtr copy = device_allocator.allocate(storage.nbytes());
-    if (copy) std::memcpy(copy.get(), storage.data(), storage.nbytes());
-    return copy;
-  }
-
-  Storage ToDevice(const Storage& storage) {
-    for (const auto& [device, host] : storages_) {
-      if (host.is_alias_of(storage)) return device;
-    }
-    return {Storage::use_byte_size_t(), storage.nbytes(), Clone(storage),
-            &device_allocator, /*resizable=*/true};
-  }
-
-  std::vector<std::pair<Tensor, Tensor>> tensors_;
-  std::vector<std::pair<Storage, Storage>> storages_;
-  int host_arrays_ = 0;
-};
 
 template <typename Function>
 c10::IValue MapTensors(const c10::IValue& value, const Function& function) {
@@ -224,6 +35,31 @@ c10::IValue MapTensors(const c10::IValue& value, const Function& function) {
     list.set(i, MapTensors(list.get(i), function));
   }
   return list;
+}
+
+// Notes a use of each tensor in an argument.
+void NoteUses(const std::string& name, Use use, const c10::IValue& value) {
+  if (value.isTensor()) {
+    NoteUse(name, use, *value.unsafeToTensorImpl());
+  } else if (value.isList()) {
+    for (const c10::IValue& item : value.toListRef()) NoteUses(name, use, item);
+  }
+}
+
+// Notes the reads of an operator, and returns the arguments that it writes to.
+// Those may still be resized.
+std::vector<c10::IValue> NoteReads(const c10::FunctionSchema& schema,
+                                   c10::ArrayRef<c10::IValue> arguments) {
+  std::vector<c10::IValue> written;
+  for (size_t i = 0; i < arguments.size(); ++i) {
+    const c10::AliasInfo* alias = schema.arguments()[i].alias_info();
+    if (alias != nullptr && alias->isWrite()) {
+      written.push_back(arguments[i]);
+    } else {
+      NoteUses(schema.name(), Use::kRead, arguments[i]);
+    }
+  }
+  return written;
 }
 
 // Whether CUDA waits, because a number or a shape depends on the data.
@@ -279,8 +115,12 @@ void RunOnCpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
   TORCH_CHECK(name != "aten::split_with_sizes_copy" ||
                   (*stack)[first].toTensor().numel() > 0,
               "CUDA's ", name, " divides by the length of an empty tensor");
-  if (ReadsData(name, torch::jit::last(*stack, count))) Wait();
-  operators += Computes(op.schema());
+  const c10::ArrayRef<c10::IValue> arguments = torch::jit::last(*stack, count);
+  const bool computes = Computes(op.schema());
+  operators += computes;
+  std::vector<c10::IValue> written;
+  if (computes) written = NoteReads(op.schema(), arguments);
+  if (ReadsData(name, arguments)) WaitForStream(current_stream);
   Operands operands;
   for (size_t i = first; i < stack->size(); ++i) {
     c10::IValue& value = (*stack)[i];
@@ -296,9 +136,14 @@ void RunOnCpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
   TORCH_CHECK(operands.host_arrays() == 0, name, " got tensors on two devices");
   op.redispatchBoxed(c10::DispatchKeySet(c10::DispatchKey::CPU), stack);
   operands.UpdateArguments();
+  for (const c10::IValue& value : written) NoteUses(name, Use::kWrite, value);
   for (size_t i = first; i < stack->size(); ++i) {
     (*stack)[i] = MapTensors((*stack)[i], [&](const Tensor& tensor) {
-      return operands.ToDevice(tensor);
+      Tensor result = operands.ToDevice(tensor);
+      if (computes && operands.IsNew(result)) {
+        NoteUse(name, Use::kWrite, *result.unsafeGetTensorImpl());
+      }
+      return result;
     });
   }
 }
@@ -314,16 +159,20 @@ void RunForeach(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
 Tensor CopyFrom(const Tensor& from, const Tensor& to, bool non_blocking) {
   const DeviceWork work;
   if (to.numel() == 0) return to;
+  NoteUse("a copy", Use::kRead, *from.unsafeGetTensorImpl());
+  NoteUse("a copy", Use::kWrite, *to.unsafeGetTensorImpl());
   Operands operands;
   const Tensor source = operands.ToHost(from);
   if (from.is_cpu() || to.is_cpu()) {
     ++(to.is_cpu() ? downloads : uploads);
     const Tensor& host = to.is_cpu() ? to : from;
-    if (non_blocking && IsPinned(host)) {
+    if (non_blocking && host.storage().allocator() == &pinned_allocator) {
       pending.Add(host, source, /*is_download=*/to.is_cpu());
       if (to.is_cpu()) return to;
+    } else if (non_blocking && from.is_cpu()) {
+      ++waits;  // CUDA may block for pageable memory, but promises no order
     } else {
-      Wait();
+      WaitForStream(current_stream);
     }
   } else {
     ++operators;
@@ -332,29 +181,14 @@ Tensor CopyFrom(const Tensor& from, const Tensor& to, bool non_blocking) {
   return to;
 }
 
-void RecordStream(Tensor& /*tensor*/, Stream /*stream*/) {}
+void RecordTensorStream(Tensor& tensor, c10::Stream stream) {
+  RecordStream(tensor.storage().data_ptr(), stream.id());
+}
 
 // Lets `Module.to` keep its parameter objects, as between the CPU and CUDA.
 bool SharesTensorType(const Tensor& a, const Tensor& b) {
   return a.layout() == b.layout() && !a.is_meta() && !b.is_meta();
 }
-
-struct Guard final : c10::impl::NoOpDeviceGuardImpl<kType> {
-  Device exchangeDevice(Device) const override { return kDevice; }
-  Device getDevice() const override { return kDevice; }
-  Stream getStream(Device) const noexcept override {
-    return Stream(Stream::DEFAULT, kDevice);
-  }
-  Stream getDefaultStream(Device) const override { return getStream(kDevice); }
-  Stream getNewStream(Device, int) const override { return getStream(kDevice); }
-  Stream exchangeStream(Stream own) const noexcept override { return own; }
-  void record(void**, const Stream&, c10::DeviceIndex,
-              c10::EventFlag) const override {}
-  void block(void*, const Stream&) const override {}
-  void synchronizeStream(const Stream&) const override { Wait(); }
-  void synchronizeEvent(void*) const override { Wait(); }
-  void synchronizeDevice(c10::DeviceIndex) const override { Wait(); }
-};
 
 struct Hooks final : at::PrivateUse1HooksInterface {
   bool isBuilt() const override { return true; }
@@ -383,7 +217,7 @@ TORCH_LIBRARY_IMPL(aten, PrivateUse1, library) {
   c10::impl::registerDeviceGuard(kType, new Guard);
   at::RegisterPrivateUse1HooksInterface(new Hooks);
   library.impl("_copy_from", &CopyFrom);
-  library.impl("record_stream", &RecordStream);
+  library.impl("record_stream", &RecordTensorStream);
   library.impl("_has_compatible_shallow_copy_type", &SharesTensorType);
   // CUDA has one kernel for it; other backends copy tensor by tensor.
   library.impl("split_with_sizes_copy.out",
@@ -414,3 +248,36 @@ extern "C" void ReadCounts(int64_t* counts) {
   counts[3] = operators;
   counts[4] = nanoseconds;
 }
+
+// Takes the tensors that a kernel reads, followed by those that it writes.
+// Returns null, or a race, which is valid until the thread's next call.
+extern "C" const char* Touch(const c10::TensorImpl* const* tensors,
+                             size_t reads, size_t writes) {
+  const DeviceWork work;
+  try {
+    for (size_t i = 0; i < reads + writes; ++i) {
+      const Use use = i < reads ? Use::kRead : Use::kWrite;
+      NoteUse("an outside kernel", use, *tensors[i]);
+    }
+  } catch (const c10::Error& error) {
+    thread_local std::string race;
+    race = error.msg();
+    return race.c_str();
+  }
+  return nullptr;
+}
+
+// Returns a line for each race since the last call, valid until the next call.
+extern "C" const char* TakeRaces() {
+  thread_local std::string lines;
+  lines = races.Take();
+  return lines.c_str();
+}
+
+extern "C" void SetCapturing(bool is_capturing) {
+  order.SetCapturing(current_stream, is_capturing);
+}
+
+extern "C" bool IsCapturing() { return order.IsCapturing(current_stream); }
+
+}  // namespace counting
