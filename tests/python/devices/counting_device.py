@@ -78,6 +78,8 @@ def take_races() -> list[str]:
 
 def check_races() -> None:
     """Fails if there was a race. conftest.py calls this after every test."""
+    if _library:  # or memory that is freed later could fail another test
+        torch.accelerator.synchronize()
     if races := take_races():
         raise AssertionError("\n".join(dict.fromkeys(races)))
 

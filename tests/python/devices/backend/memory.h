@@ -8,9 +8,8 @@
 #include <cstddef>
 #include <cstdint>
 #include <cstring>
-#include <optional>
-#include <string>
 #include <string_view>
+#include <utility>
 
 #include "tests/python/devices/backend/counts.h"
 #include "tests/python/devices/backend/races.h"
@@ -70,7 +69,9 @@ class DeviceAllocator final : public c10::Allocator {
   static void Free(void* context) {
     const DeviceWork work;
     auto* block = static_cast<Block*>(context);
-    if (const auto race = block->history.CheckFree()) races.Add(*race);
+    for (EarlyFree& free : block->history.CheckFree()) {
+      races.Add(std::move(free));
+    }
     c10::free_cpu(block->data);
     delete block;
   }
@@ -86,6 +87,7 @@ inline void NoteUse(std::string_view name, Use use,
   if (!tensor.has_storage() || tensor.numel() == 0) return;
   History* history = DeviceAllocator::FindHistory(tensor.storage().data_ptr());
   if (history == nullptr) return;
+  races.CheckFrees(current_stream);
   const auto race = history->Add(name, use, Region::Of(tensor));
   if (!race) return;
   races.Add(*race);

@@ -19,14 +19,21 @@ namespace counting {
 
 enum class Use { kRead, kWrite };
 
+// A use on another stream that may still run when its memory is freed.
+struct EarlyFree {
+  StreamId owner;  // the allocating stream
+  Point use;
+  std::string description;
+};
+
 // The uses of one allocation that may still race. Any thread may call.
 //
 // 1. Two uses of a byte must be ordered, unless both are reads.
 // 2. CUDA's caching allocator hands out memory that queued kernels of the
 //    allocating stream may still use. An allocation is therefore a write.
 // 3. That allocator reuses freed memory at once on the allocating stream, and
-//    waits only for the streams of `record_stream`. Every use must precede the
-//    next kernel of one of those streams.
+//    waits only for the streams of `record_stream`. A free is early unless
+//    every use precedes the next kernel of one of those streams.
 class History {
  public:
   explicit History(int64_t bytes) : owners_{current_stream} {
@@ -61,19 +68,18 @@ class History {
     if (!std::ranges::contains(owners_, stream)) owners_.push_back(stream);
   }
 
-  // Describes the race that freeing the memory now would cause, if any.
-  std::optional<std::string> CheckFree() const {
+  // Returns the uses for which a free would now be early.
+  std::vector<EarlyFree> CheckFree() const {
     const std::lock_guard lock(mutex_);
+    std::vector<EarlyFree> found;
     for (const Access& access : accesses_) {
       const auto follows = [&](StreamId owner) {
         return order.Precedes(access.point, owner);
       };
       if (std::ranges::any_of(owners_, follows)) continue;
-      return c10::str("stream race: memory of stream ", owners_.front(),
-                      " is freed without record_stream or a wait for ",
-                      access.Describe());
+      found.push_back({owners_.front(), access.point, access.Describe()});
     }
-    return std::nullopt;
+    return found;
   }
 
  private:
@@ -106,8 +112,12 @@ class History {
   std::vector<Access> accesses_;
 };
 
-// Keeps races for the end of the test, because a program may catch an error,
-// and because a deleter cannot raise one. Any thread may call.
+// Keeps races for the end of the test, because a program may catch an error.
+// Any thread may call.
+//
+// An early free is a race only if the allocating stream runs its next kernel
+// without having waited for the use. FSDP2 frees its gradients early, and waits
+// in time. A later wait of the host is no excuse, because that is usually luck.
 class RaceLog {
  public:
   void Add(const std::string& race) {
@@ -115,14 +125,36 @@ class RaceLog {
     lines_ += race + '\n';
   }
 
+  void Add(EarlyFree free) {
+    const std::lock_guard lock(mutex_);
+    frees_.push_back(std::move(free));
+  }
+
+  // Judges the early frees of a stream that is about to run a kernel.
+  void CheckFrees(StreamId stream) {
+    const std::lock_guard lock(mutex_);
+    std::erase_if(frees_, [&](const EarlyFree& free) {
+      if (free.owner != stream) return false;
+      if (!order.HasWaitedFor(stream, free.use)) {
+        lines_ += c10::str("stream race: memory of stream ", stream,
+                           " is freed without record_stream or a wait for ",
+                           free.description, "\n");
+      }
+      return true;
+    });
+  }
+
+  // Returns a line for each race, and forgets the early frees.
   std::string Take() {
     const std::lock_guard lock(mutex_);
+    frees_.clear();
     return std::exchange(lines_, {});
   }
 
  private:
   std::mutex mutex_;
   std::string lines_;
+  std::vector<EarlyFree> frees_;
 };
 
 inline RaceLog& races = *new RaceLog;  // outlives the interpreter

@@ -124,6 +124,12 @@ class StreamOrder {
     return complete_.Covers(point) || streams_.at(stream).clock.Covers(point);
   }
 
+  // As `Precedes`, but only through events, without the host's waits.
+  bool HasWaitedFor(StreamId stream, Point point) const {
+    const std::lock_guard lock(mutex_);
+    return streams_.at(stream).clock.Covers(point);
+  }
+
   void SetCapturing(StreamId stream, bool is_capturing) {
     const std::lock_guard lock(mutex_);
     streams_.at(stream).is_capturing = is_capturing;
