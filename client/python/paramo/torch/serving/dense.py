@@ -84,6 +84,7 @@ class DenseValues:
         )
         originals = self._originals(first)
         self._write(self._upload(originals))
+        self.synchronize()
         self._redirection = Redirection(model, self._own.values(), current)
         self.first = self._loaded(first, originals, {}, {})
 
