@@ -41,6 +41,13 @@ function(paramo_python_test name)
     ENVIRONMENT "${python_environment}" WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR})
 endfunction()
 
+# deploy/dev/gpu_pack_parts/gpu_checks.py also lists these tests.
+function(paramo_gpu_test name)
+  add_test(NAME gpu.${name} COMMAND ${ARGN})
+  set_tests_properties(gpu.${name} PROPERTIES LABELS gpu TIMEOUT ${PARAMO_TEST_TIMEOUT}
+    SKIP_RETURN_CODE 5 ENVIRONMENT "${python_environment};PARAMO_TEST_DEVICE=cuda")
+endfunction()
+
 file(GLOB files CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/*/*_test.py
   ${CMAKE_CURRENT_SOURCE_DIR}/pytorch/*/*_test.py)
 # These files share one process and one cluster.
@@ -52,6 +59,10 @@ file(GLOB external_files
   ${CMAKE_CURRENT_SOURCE_DIR}/pytorch/external/torch_external_[rs]*_test.py)
 list(REMOVE_ITEM files ${external_files})
 paramo_python_test(torch_external ${pytest_with_torch} ${external_files})
+# Without a GPU, only soak.devices_real_data runs this file.
+set(real_data_file ${CMAKE_CURRENT_SOURCE_DIR}/devices/real_data_test.py)
+list(REMOVE_ITEM files ${real_data_file})
+paramo_gpu_test(real_data ${pytest_with_torch} -s ${real_data_file})
 foreach(file ${files})
   get_filename_component(name ${file} NAME_WE)
   string(REPLACE _test "" name ${name})
@@ -64,9 +75,7 @@ foreach(file ${files})
   endif()
   paramo_python_test(${name} ${command})
   if(name MATCHES "^devices_")  # once more on a real GPU; see counting_device.py
-    add_test(NAME gpu.${name} COMMAND ${command})
-    set_tests_properties(gpu.${name} PROPERTIES LABELS gpu TIMEOUT ${PARAMO_TEST_TIMEOUT}
-      SKIP_RETURN_CODE 5 ENVIRONMENT "${python_environment};PARAMO_TEST_DEVICE=cuda")
+    paramo_gpu_test(${name} ${command})
   endif()
 endforeach()
 
@@ -110,6 +119,8 @@ paramo_soak_test(model_life COMMAND ${soak} pytorch/life/torch_life_test.py)
 paramo_soak_test(torch_resuming COMMAND ${soak} pytorch/runs/torch_resuming_test.py)
 paramo_soak_test(torch_ageing COMMAND ${soak} pytorch/life/torch_ageing_test.py)
 paramo_soak_test(example_counts COMMAND ${soak} pytorch/position/torch_faults_test.py)
+paramo_soak_test(devices_real_data ENVIRONMENT PARAMO_TEST_DEVICE=cpu
+  COMMAND ${pytest} -s ${real_data_file})
 # The combinations of parameters that the default run leaves out.
 foreach(file ${files} ${position_files} ${external_files})
   file(STRINGS ${file} has_more REGEX "@covering|mark.soak")
