@@ -133,12 +133,12 @@ class Device {
 
 // The number changes with Device and kernel::Any, so that a module of another
 // release is refused.
-extern "C" ModuleEntry<Device> ParamoOpenDeviceV3;
+extern "C" ModuleEntry<Device> ParamoOpenDeviceV4;
 
 // Errors: FAILED_PRECONDITION  the module, the driver or the GPU is missing
 //         and those of Device::status
 inline absl::StatusOr<std::unique_ptr<Device>> OpenDevice(int ordinal) {
-  return OpenFromModule<Device>("paramo_cuda", "ParamoOpenDeviceV3", ordinal);
+  return OpenFromModule<Device>("paramo_cuda", "ParamoOpenDeviceV4", ordinal);
 }
 
 }  // namespace paramo

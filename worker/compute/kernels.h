@@ -8,13 +8,10 @@
 #include <cstdint>
 #include <variant>
 
+#include "common/cuda/key_sums.h"
 #include "worker/compute/device_ptr.h"
 
 namespace paramo::kernel {
-
-// The most terms that one thread adds in a sum over a batch. Four levels of
-// such pieces cover 32^4 terms, which is about a million.
-inline constexpr size_t kPieceTerms = 32;
 
 constexpr size_t Pieces(size_t terms) {
   return (terms + kPieceTerms - 1) / kPieceTerms;
@@ -90,27 +87,6 @@ struct Gather {
   size_t row_floats;  // from one row of `rows` to the next
 };
 
-// One level of the sums of the terms that have the same place. The levels have
-// the strides 1, kPieceTerms, kPieceTerms^2, and so on.
-//
-// A level divides the sorted positions into pieces of kPieceTerms strides. In
-// each piece, it replaces the first term of each place with the place's sum.
-// The last level has one piece, and writes to out[place, :] instead. With
-// pieces of 3 strides, and terms that are all 1:
-//
-//   sorted places    a a a | a a a | a b b
-//   after stride 1   3 . . | 3 . . | 1 2 .
-//   after stride 3   7 . .   . . .   . 2 .
-//
-// Items: count * dim.
-struct SumByKey {
-  size_t dim, count, stride;
-  DevicePtr<uint32_t> sorted, order;  // [count] from SortPlaces
-  DeviceFloats terms;                 // [count, dim] in the original order
-  DeviceFloats out;
-  size_t row_floats;  // from one row of `out` to the next
-};
-
 // Examples as in FeatureBatch, with their gathered rows.
 struct Features {
   size_t dim = 0;
@@ -171,8 +147,8 @@ struct EdgeGradients {
 
 using Any =
     std::variant<Zero, EncodeHalves, AddBias, SumPieces, Relu, ReluGradient,
-                 ArgMax, SoftmaxLoss, ScoreLoss, SortPlaces, Gather, SumByKey,
-                 Pool, FeatureScores, WeightGradients, EmbeddingGradients,
-                 EdgeScores, EdgeGradients>;
+                 ArgMax, SoftmaxLoss, ScoreLoss, SortPlaces, Gather, RankTerms,
+                 SumByKey, Pool, FeatureScores, WeightGradients,
+                 EmbeddingGradients, EdgeScores, EdgeGradients>;
 
 }  // namespace paramo::kernel

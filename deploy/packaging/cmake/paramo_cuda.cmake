@@ -17,7 +17,7 @@ find_package(CUDAToolkit 12 QUIET)
 set(cuda_error "CUDA toolkit 12 or later with cuBLAS was not found; set CUDAToolkit_ROOT")
 set(cuda_failed TRUE)
 if(CUDAToolkit_FOUND AND CUDAToolkit_NVCC_EXECUTABLE AND TARGET CUDA::cublas)
-  # CUDA 13 supports GCC only up to 15, so the one .cu file may need an older compiler.
+  # CUDA 13 supports GCC only up to 15, so the .cu files may need an older compiler.
   set(hosts ${CMAKE_CXX_COMPILER} g++-15 g++-14 g++-13 g++-12)
   if(DEFINED ENV{NVCC_CCBIN})
     set(hosts $ENV{NVCC_CCBIN})
@@ -97,7 +97,7 @@ function(paramo_cuda_source target source)
   set(object ${CMAKE_CURRENT_BINARY_DIR}/${name}.o)
   add_custom_command(OUTPUT ${object} DEPENDS ${source} DEPFILE ${object}.d VERBATIM
     COMMAND ${PARAMO_NVCC} -std=c++20 -O1 --fmad=false ${code} ${ptx}
-      -Werror=cross-execution-space-call -Xcompiler=-fPIC -I${PROJECT_SOURCE_DIR}
+      --expt-relaxed-constexpr -Werror=cross-execution-space-call -Xcompiler=-fPIC -I${PROJECT_SOURCE_DIR}
       -MD -MF ${object}.d -c ${CMAKE_CURRENT_SOURCE_DIR}/${source} -o ${object})
   target_sources(${target} PRIVATE ${object})
 endfunction()

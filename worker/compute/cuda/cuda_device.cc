@@ -251,7 +251,7 @@ absl::StatusOr<std::unique_ptr<Device>> Open(int ordinal) {
 
 }  // namespace
 
-void ParamoOpenDeviceV3(int ordinal,
+void ParamoOpenDeviceV4(int ordinal,
                         absl::StatusOr<std::unique_ptr<Device>>* out) {
   *out = Open(ordinal);
 }

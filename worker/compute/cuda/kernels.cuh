@@ -112,30 +112,6 @@ inline __host__ __device__ void Run(const Gather& k, size_t i) {
   Data(k.out)[i] = Data(k.rows)[place * k.row_floats + i % k.dim];
 }
 
-// No thread reads a term that another thread writes: each place has one active
-// thread in a piece and column.
-inline __host__ __device__ void Run(const SumByKey& k, size_t item) {
-  const uint32_t* sorted = Data(k.sorted);
-  const size_t first = item / k.dim;
-  const size_t d = item % k.dim;
-  const size_t piece = k.stride * kPieceTerms;
-  const uint32_t place = sorted[first];
-  if (first % piece != 0 && sorted[first - 1] == place) return;
-
-  const size_t end = (first / piece + 1) * piece;
-  float& term = Data(k.terms)[Data(k.order)[first] * k.dim + d];
-  float sum = term;
-  for (size_t i = (first / k.stride + 1) * k.stride;
-       i < end && i < k.count && sorted[i] == place; i += k.stride) {
-    sum += Data(k.terms)[Data(k.order)[i] * k.dim + d];
-  }
-  if (piece < k.count) {
-    term = sum;
-  } else {
-    Data(k.out)[place * k.row_floats + d] = sum;
-  }
-}
-
 inline __host__ __device__ size_t FieldOf(const Features& f, size_t feature) {
   return Data(f.fields) == nullptr ? 0 : Data(f.fields)[feature];
 }

@@ -1,4 +1,4 @@
-// The interface of the only file that nvcc compiles.
+// The interface of the worker's only file that nvcc compiles.
 #pragma once
 
 #include <cuda_runtime_api.h>

@@ -27,28 +27,43 @@ class KeyIndex {
   }
 
   // Sums `terms` [n, dim] by key into rows of `out`, which are `row_floats`
-  // apart. Leaves unused rows unchanged. Overwrites `terms` with partial sums.
+  // apart. Leaves unused rows unchanged.
   void SumByKey(DeviceFloats terms, size_t dim, DeviceFloats out,
                 size_t row_floats) {
     if (order_.address == nullptr) {
       sorted_ = device_.Allocate<uint32_t>(count_);
       order_ = device_.Allocate<uint32_t>(count_);
+      ranks_ = device_.Allocate<uint32_t>(count_);
       device_.Launch(count_, kernel::SortPlaces{places_, sorted_, order_});
+      device_.Launch(count_, kernel::RankTerms{Raw(sorted_), Raw(ranks_)});
     }
-    size_t stride = 1;
-    do {
-      device_.Launch(count_ * dim,
-                     kernel::SumByKey{dim, count_, stride, sorted_, order_,
-                                      terms, out, row_floats});
-      stride *= kernel::kPieceTerms;
-    } while (stride < count_);
+    const DeviceFloats pieces =
+        device_.Allocate(kernel::PieceRows(count_) * dim);
+    if (!device_.status().ok()) return;
+    kernel::ForEachLevel({.dim = dim,
+                          .count = count_,
+                          .rows = Raw(sorted_),
+                          .ranks = Raw(ranks_),
+                          .matrix = Raw(terms),
+                          .order = Raw(order_),
+                          .out = Raw(out),
+                          .row_floats = row_floats,
+                          .pieces = Raw(pieces)},
+                         [this](size_t items, const kernel::SumByKey& level) {
+                           device_.Launch(items, level);
+                         });
   }
 
  private:
+  template <typename T>
+  static T* Raw(DevicePtr<T> pointer) {
+    return static_cast<T*>(pointer.address);
+  }
+
   Device& device_;
   size_t count_;
   DevicePtr<uint32_t> places_;
-  DevicePtr<uint32_t> sorted_, order_;  // null until the first sum
+  DevicePtr<uint32_t> sorted_, order_, ranks_;  // null until the first sum
 };
 
 }  // namespace paramo
