@@ -9,9 +9,10 @@ endif()
 pybind11_add_module(paramo_python MODULE NO_EXTRAS
   buffer.cc callbacks.cc calls.cc errors.cc gpu.cc gpu_array.cc
   handle.cc job.cc module.cc group.cc gossip.cc compression.cc
-  pending_pull.cc pending_step.cc lookups.cc pooling.cc serving.cc
-  call_group.cc key_plans.cc table_call.cc call_parts.cc lookahead.cc step_plan.cc
-  task_thread.cc)
+  pending_pull.cc pending_step.cc serving.cc call_parts.cc step_plan.cc task_thread.cc
+  batch/batch_keys.cc batch/cpu_batch.cc batch/cuda_batch.cc batch/cuda_call.cc
+  batch/cuda_queue.cc batch/host_call.cc batch/key_plans.cc batch/lookahead.cc
+  batch/operator_arguments.cc)
 # The bindings that a training step does not use. An archive is linked after the
 # objects, so the module keeps the fully optimized copies of pybind11's inline functions.
 add_library(paramo_python_cold STATIC
@@ -26,7 +27,8 @@ _paramo_unity(paramo_python_cold)
 target_include_directories(paramo_python PRIVATE ${PROJECT_SOURCE_DIR})
 target_link_libraries(paramo_python PRIVATE paramo::client_collective paramo::client_nccl
   paramo::client_federated paramo::client_gossip paramo::client_model paramo::client_records
-  paramo::client_import paramo::client_serving paramo::client_snapshot ${CMAKE_DL_LIBS})
+  paramo::client_import paramo::client_serving paramo::client_snapshot paramo::client_core
+  paramo::common_cuda ${CMAKE_DL_LIBS})
 find_package(CUDAToolkit QUIET)  # its headers, against which gpu.cc is compared
 if(CUDAToolkit_FOUND)
   target_include_directories(paramo_python SYSTEM PRIVATE ${CUDAToolkit_INCLUDE_DIRS})
@@ -46,10 +48,13 @@ foreach(file ${files})
   file(MAKE_DIRECTORY ${folder})
   file(CREATE_LINK ${CMAKE_CURRENT_SOURCE_DIR}/paramo/${file} ${package}/${file} SYMBOLIC)
 endforeach()
-if(PARAMO_HAS_NCCL)
-  file(CREATE_LINK ${CMAKE_RUNTIME_OUTPUT_DIRECTORY}/libparamo_nccl.so
-    ${package}/libparamo_nccl.so SYMBOLIC)
-endif()
+foreach(name cuda nccl)
+  string(TOUPPER PARAMO_HAS_${name} is_built)
+  if(${is_built})
+    file(CREATE_LINK ${CMAKE_RUNTIME_OUTPUT_DIRECTORY}/libparamo_${name}.so
+      ${package}/libparamo_${name}.so SYMBOLIC)
+  endif()
+endforeach()
 add_dependencies(paramo_python paramo_cpu)  # for _processor.py
 install(TARGETS paramo_python paramo_cpu
   LIBRARY DESTINATION paramo COMPONENT python EXCLUDE_FROM_ALL)

@@ -9,14 +9,15 @@ namespace paramo::python {
 
 void BindCluster(pybind11::module_& module);  // connect, catalogue
 void BindCalls(pybind11::module_& module);    // pull, push
-void BindCallGroup(pybind11::module_& module);
 void BindKeyPlans(pybind11::module_& module);
-void BindTableCall(pybind11::module_& module);
-void BindLookups(pybind11::module_& module);
+void BindHostCall(pybind11::module_& module);
+void BindBatchKeys(pybind11::module_& module);
+void BindCpuBatch(pybind11::module_& module);
+void BindCudaQueue(pybind11::module_& module);
+void BindCudaBatch(pybind11::module_& module);
 void BindLookahead(pybind11::module_& module);
 void BindPendingStep(pybind11::module_& module);
 void BindStepPlan(pybind11::module_& module);
-void BindPooling(pybind11::module_& module);
 void BindJob(pybind11::module_& module);
 void BindCompression(pybind11::module_& module);
 void BindGossip(pybind11::module_& module);

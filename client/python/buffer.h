@@ -84,6 +84,14 @@ struct AxisRange {
 bool AppendIntegers(pybind11::handle array, std::optional<AxisRange> range,
                     std::vector<uint64_t>& items);
 
+// Takes an address as a Python integer, such as a tensor's `data_ptr()`.
+template <typename T>
+T* AddressOf(pybind11::handle number) {
+  void* address = PyLong_AsVoidPtr(number.ptr());
+  if (PyErr_Occurred() != nullptr) throw pybind11::error_already_set();
+  return static_cast<T*>(address);
+}
+
 template <typename T>
 pybind11::bytearray BytesOf(std::span<const T> items) {
   return {reinterpret_cast<const char*>(items.data()), items.size_bytes()};

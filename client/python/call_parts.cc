@@ -1,6 +1,6 @@
 #include "client/python/call_parts.h"
 
-#include "client/python/lookups.h"
+#include "client/python/batch/batch_keys.h"
 #include "paramo/compression.h"
 #include "paramo/key_plan.h"
 
@@ -14,8 +14,8 @@ void AddPullParts(const py::list& parts, Call<PullPart>& call) {
     if (part[1].is_none()) {
       call.parts.emplace_back(part[0].cast<const Tensor&>(),
                               call.memory.WritableFloats(part[2]));
-    } else if (py::isinstance<Lookups>(part[1])) {
-      call.buffers.push_back(part[1].cast<Lookups&>().AddParts(call.parts));
+    } else if (py::isinstance<BatchKeys>(part[1])) {
+      call.buffers.push_back(part[1].cast<BatchKeys&>().AddParts(call.parts));
     } else {
       call.parts.emplace_back(part[0].cast<const Table&>(),
                               call.memory.Keys(part[1]),

@@ -19,7 +19,7 @@ template <typename Part>
 struct Call {
   Borrowed memory;
   std::vector<Part> parts;
-  std::vector<std::shared_ptr<void>> buffers;  // shared with Lookups
+  std::vector<std::shared_ptr<void>> buffers;  // shared with BatchKeys
 };
 
 void AddPullParts(const pybind11::list& parts, Call<PullPart>& call);

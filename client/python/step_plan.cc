@@ -10,10 +10,10 @@
 #include <vector>
 
 #include "absl/container/flat_hash_map.h"
+#include "client/python/batch/key_plans.h"
 #include "client/python/bind.h"
 #include "client/python/buffer.h"
 #include "client/python/call_parts.h"
-#include "client/python/key_plans.h"
 #include "client/python/pending_step.h"
 #include "paramo/compression.h"
 
@@ -58,8 +58,8 @@ class StepPlan {
 
   py::object AddGradients(PendingStep& step, const py::list& groups,
                           const py::list& table_rates, const py::list& parts,
-                          const py::list& dense,
-                          const py::list& dense_rates) const {
+                          const py::list& dense, const py::list& dense_rates,
+                          bool are_finite) const {
     Call<PushPart>& push = step.push();
     const size_t first = push.parts.size();
     std::vector<const TableInfo*> infos;  // of each new part
@@ -69,6 +69,7 @@ class StepPlan {
       infos.push_back(&part.cast<py::tuple>()[0].cast<const Table&>().info());
     }
     AddDense(dense, RatesOf(dense_rates), push, infos);
+    if (are_finite) return py::none();
 
     // A server would refuse only its own share of the step.
     const auto added = std::span(push.parts).subspan(first);

@@ -10,6 +10,13 @@ _paramo_make_pch_owner(paramo_test_pch <gtest/gtest.h> <gmock/gmock.h>)
 _paramo_pch(device_test paramo_test_pch)
 _paramo_unity(device_test)
 
+# The kernels of paramo.torch, for the PyTorch test device. They need no CUDA.
+add_library(paramo_emulated_batch MODULE EXCLUDE_FROM_ALL emulated_batch.cc)
+add_dependencies(tests paramo_emulated_batch)
+target_link_libraries(paramo_emulated_batch PRIVATE paramo::common_base)
+set_target_properties(paramo_emulated_batch PROPERTIES
+  LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/python/paramo)
+
 function(paramo_device_test name filter)
   paramo_add_test(NAME ${name} COMMAND device_test --gtest_filter=${filter})
   set_tests_properties(${name} PROPERTIES TIMEOUT ${PARAMO_TEST_TIMEOUT} ${ARGN})

@@ -11,29 +11,38 @@
 #include "paramo/tensor.h"
 
 namespace paramo {
-inline namespace sdk {
+namespace client {
 
-KeyPlan::KeyPlan(const Table& table, std::span<const uint64_t> keys) {
-  PARAMO_CHECK(keys.size() < (uint64_t{1} << 32));
-  auto planned = std::make_shared<client::PlannedKeys>();
-  planned->handle = table.handle_;
-  client::Split split = table.handle_->core->Route(*table.handle_, keys);
+PlannedKeys PlanKeys(std::span<const uint64_t> keys, Split split) {
+  PlannedKeys planned;
   const uint32_t distinct = split.runs.empty() ? 0 : split.runs.back().end;
-  planned->keys.resize(distinct);
-  planned->inverse.resize(keys.size());
+  planned.keys.resize(distinct);
+  planned.inverse.resize(keys.size());
   // Without a branch: duplicates of skewed keys are unpredictable.
   uint32_t index = 0;
   for (size_t i = 0; i < keys.size(); ++i) {
     const uint32_t position = split.order[i];
     index += i > 0 && keys[position] != keys[split.order[i - 1]] ? 1 : 0;
-    planned->keys[index] = keys[position];
-    planned->inverse[position] = index;
+    planned.keys[index] = keys[position];
+    planned.inverse[position] = index;
   }
   split.starts.clear();
   split.order.resize(distinct);
   std::iota(split.order.begin(), split.order.end(), 0);
   split.in_order = true;
-  planned->split = std::move(split);
+  planned.split = std::move(split);
+  return planned;
+}
+
+}  // namespace client
+
+inline namespace sdk {
+
+KeyPlan::KeyPlan(const Table& table, std::span<const uint64_t> keys) {
+  PARAMO_CHECK(keys.size() < (uint64_t{1} << 32));
+  auto planned = std::make_shared<client::PlannedKeys>(
+      client::PlanKeys(keys, table.handle_->core->Route(*table.handle_, keys)));
+  planned->handle = table.handle_;
   planned_ = std::move(planned);
 }
 

@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <memory>
+#include <span>
 #include <vector>
 
 #include "client/core/calls/split.h"
@@ -17,5 +18,8 @@ struct PlannedKeys {
   std::vector<uint32_t> inverse;  // for each key given, its index in `keys`
   Split split;                    // of `keys`
 };
+
+// Takes the split of `keys`. The result has no handle.
+PlannedKeys PlanKeys(std::span<const uint64_t> keys, Split split);
 
 }  // namespace paramo::client

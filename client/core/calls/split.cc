@@ -99,8 +99,24 @@ bool TryFinishSorting(std::span<Entry> entries) {
   return true;
 }
 
+// Sets the shards, and returns whether the entries are already sorted, as the
+// keys of a plan are. Other keys usually fail among the first few.
+bool TryKeepOrder(TableId table, uint32_t shard_count,
+                  std::span<Entry> entries) {
+  Entry last = {};
+  for (Entry& entry : entries) {
+    entry.shard = ShardOf(table, entry.key, shard_count);
+    if (std::pair(entry.shard, entry.key) < std::pair(last.shard, last.key)) {
+      return false;
+    }
+    last = entry;
+  }
+  return true;
+}
+
 // Sorts by shard, and within a shard by key.
 void SortMany(TableId table, uint32_t shard_count, Entries& entries) {
+  if (TryKeepOrder(table, shard_count, entries.now)) return;
   const uint64_t differs = FindDifferingBits(entries.now);
   if (std::popcount(differs) > 3 * kDigitBits) {
     // If the keys are hashes, few of a shard's keys share their highest bits.

@@ -5,7 +5,7 @@ from typing import Any, Callable, Sequence
 # (table, keys [n] uint64, rows [n, dim] float32), or (tensor, None, values).
 # A fourth item is one of {"lr_scale": float}, {"delete": True} and
 # {"slots": float32, "counters": uint32}; the last makes a push an assign.
-# The first may also have a "compressor". KeyPlans and Lookups are parts too.
+# The first may also have a "compressor". A BatchKeys is a part too.
 # A pull with {"versions": RowVersions} records the states of its shards.
 _Part = tuple[Any, ...]
 # lsn, clock, applied, accumulated, dropped, rows_skipped, replicas
@@ -86,7 +86,7 @@ class StepPlan:
     """Knows the tables and tensors that an optimizer's steps push.
 
     Args:
-        tables: maps each owner, as in `TableCall`, to the index of its rate.
+        tables: maps each owner, as in `_Input`, to the index of its rate.
         tensors: each with its compressor or None, and the index of its rate.
     """
     def __init__(self, tables: dict[int, int],
@@ -94,7 +94,8 @@ class StepPlan:
     def add_gradients(self, step: PendingStep,
                       groups: list[tuple[KeyPlans, Any]],
                       table_rates: list[float], parts: list[_Part],
-                      dense: list[Any], dense_rates: list[float]) -> str | None:
+                      dense: list[Any], dense_rates: list[float],
+                      are_finite: bool) -> str | None:
         """If a gradient is not finite, adds none and returns its table's name.
 
         Args:
@@ -102,16 +103,27 @@ class StepPlan:
             table_rates, dense_rates: factors on the rates of the rules.
             parts: the gradients of rows without a plan.
             dense: a float32 array or None for each tensor.
+            are_finite: the caller has checked all gradients.
         """
 
 def find_different(firsts: list[Any], seconds: list[Any]) -> list[int]:
     """Returns the indices of the pairs of float32 arrays that differ."""
 
-class TableCall:
+# One lookup of a batch: its table, or None if the caller reads the rows; a number
+# that identifies the module's table; and the width. There may follow the index
+# of its array, and then the axis, the start and the width of a range of that.
+_Input = tuple[Any, ...]
+# The address, the shape and the strides of a tensor on a GPU.
+_View = tuple[int, tuple[int, ...], tuple[int, ...]]
+# The table, the owner, the mode, the padding and the outputs, as in `HostCall`;
+# the address and the number of the ids, and of the offsets; and the address of
+# the weights. An address is 0 without an array.
+_CudaCall = tuple[Any, ...]
+
+class HostCall:
     """A copy of the arguments of one call of a module's table.
 
     Args:
-        owner: a number that identifies the module's table.
         mode: 0 gives each id's row; 1 to 3 are sum, mean and maximum.
         ids: int64 of any shape.
         offsets: int64, with or without the end. Without them, all bags have
@@ -123,7 +135,7 @@ class TableCall:
         ValueError: the offsets or the weights do not fit the ids.
         IndexError: with the highest id as its message.
     """
-    def __init__(self, table: Table, owner: int, mode: int, padding: int | None,
+    def __init__(self, input: _Input, mode: int, padding: int | None,
                  outputs: int, ids: Any, offsets: Any, weights: Any,
                  key_count: int) -> None: ...
     @property
@@ -136,69 +148,129 @@ class KeyPlans:
     def bounds(self) -> list[int]:
         """The first row of each member, and then n."""
     def keys(self, index: int) -> bytearray: ...
+    def highest(self) -> list[int]: ...
     def select(self, indices: list[int]) -> KeyPlans: ...
+    def reassign(self, index: int, table: Table, owner: int) -> KeyPlans:
+        """One member's keys, for another handle of the same table."""
     def unite(self, partners: list[int],
               later: KeyPlans) -> tuple[KeyPlans, bytearray]:
         """Adds each member's keys to its partner in `later`. Also returns the
         new int64 index of each of its own rows, and then of the later ones."""
 
-class CallGroup:
-    """Calls of one width whose rows have arrived, in the order of the calls.
-    Each member has the distinct keys of some calls of one table. For gradients,
-    it has only the keys that those calls use."""
-    def __init__(self, calls: list[TableCall], for_gradients: bool) -> None: ...
-    def layout(self) -> tuple[KeyPlans, list[int], int]:
-        """The members, the first call of each, and the n rows of all."""
-    def sum_gradients(self, grads: list[Any], result: Any) -> None:
-        """Takes a float32 array for each call, and writes [n, dim]."""
-    def arguments(self, pads: bool) -> tuple[bytearray, bytearray, bytearray]:
-        """The int64 row indices, the int64 offsets and the float32 weights of
-        one call that equals them all. With `pads`, a padding key is row n."""
-    def copy_rows(self, result: Any) -> None:
-        """Writes [n + 1, dim], whose last row is zero."""
-
-class Lookups:
-    """Plans calls. Its tables are numbered in the order of their first lookups.
-    (None, lookups, None) is a part of a pull, which after an early pull
-    transfers only the changed rows."""
-    def __init__(self, cluster: Cluster, calls: list[TableCall]) -> None: ...
-    def has_lookup(self, table: int) -> bool: ...
-    def serve(self, calls: list[TableCall]) -> list[int]:
-        """Gives each call the rows of a wanted lookup with equal ids, and
-        returns that lookup's index, or -1."""
+class BatchKeys:
+    """The distinct keys of each member of a batch, and the pull of their rows.
+    (None, batch, None) is a part of a pull, which after an early pull transfers
+    only the changed rows."""
+    def firsts(self) -> list[int]:
+        """The first input of each member."""
+    def has_input(self, input: int) -> bool:
+        """False if its array is None, or lacks the range."""
+    def keys(self) -> list[bytearray]: ...
+    def float_bounds(self) -> list[int]:
+        """Where the rows of each member start, and then where all end."""
+    def highest(self) -> list[int]:
+        """For each input, the highest unsigned key of its member."""
+    def rows(self) -> tuple[Any, int, Any]:
+        """The pull's buffer, the number of its used floats, and its tensor if
+        `allocate` has supplied it."""
     def find_other_rows(self, rows: list[tuple[int, int, Any]]) -> list[int]:
-        """Takes (table, key, float32 row). Returns the tables that have pulled
-        another row for that key."""
-    def keys(self, table: int) -> bytearray: ...
-    def rows(self, table: int) -> tuple[Any, int, int]:
-        """The pull's buffer, and the start and the number of its floats."""
+        """Takes (member, key, float32 row). Returns the members that have
+        pulled another row for that key."""
+    def note_arrival(self) -> None:
+        """Lets go of the pull's buffer."""
+    def cover(self, inputs: list[int],
+              counts: list[int]) -> tuple[KeyPlans, list[int], int] | None:
+        """Takes the input and the number of ids of each call. If those are all
+        inputs of some members in order, returns these members, the first call
+        of each, and the rows of all."""
+
+class CpuBatch(BatchKeys):
+    """Its methods take calls with the indices of their inputs, and `rows`, a
+    float32 array of the whole batch.
+
+    Args:
+        arrays: int64 arrays or `HostCall`s.
+        allocate: returns a host tensor of so many floats, for the pull.
+        keep: announces the keys, unless it is 0.
+    """
+    def __init__(self, cluster: Cluster | None, inputs: list[_Input],
+                 arrays: list[Any], allocate: Callable[[int], Any] | None,
+                 on_thread: bool, keep: int) -> None: ...
+    def serve(self, calls: list[HostCall]) -> list[int]:
+        """For each call, an input with equal ids, or -1."""
+    def pool(self, calls: list[HostCall], indices: list[int], rows: Any,
+             outputs: list[Any]) -> None: ...
+    def pool_columns(self, calls: list[HostCall], indices: list[int], rows: Any,
+                     matrix: Any, starts: list[int]) -> None:
+        """Writes each call's output to the columns from its start."""
+    def find_maxima(self, calls: list[HostCall], indices: list[int],
+                    rows: Any) -> None:
+        """Prepares the calls of a maximum for their sums, in any batch."""
+    def sum_gradients(self, calls: list[HostCall], indices: list[int],
+                      grads: list[Any], result: Any) -> None:
+        """Writes the rows of the members that `cover` returns."""
+    def find_weight_gradients(self, calls: list[HostCall], indices: list[int],
+                              rows: Any, grads: list[Any],
+                              results: list[Any]) -> None: ...
+    def pool_arguments(self, calls: list[HostCall], indices: list[int],
+                       keeps_padding: bool) -> tuple[Any, ...]:
+        """Returns one call that equals all these calls of one width: the range
+        of `rows` that is its matrix; its int64 row indices and offsets; and the
+        int64 position among all ids, and the float32 value, of each weight."""
+    def sum_arguments(self, calls: list[HostCall],
+                      indices: list[int]) -> tuple[bytearray, ...]:
+        """Returns the int64 indices and offsets of a bag of the calls' joined
+        gradients for each key; the int64 source and target of each element that
+        a maximum adds; and the float32 weights of those bags."""
+
+class CudaQueue:
+    """A stream of PyTorch. Raises RuntimeError if the module cannot run there.
+
+    Args:
+        allocate: returns a tensor of so many bytes, for that stream.
+    """
+    def __init__(self, module: str, gpu: int, stream: int,
+                 allocate: Callable[[int], Any]) -> None: ...
+
+class CudaBatch(BatchKeys):
+    """As `CpuBatch`, with addresses on a GPU in place of arrays. Only the
+    constructor waits for the GPU, and not with `on_thread`. A call's state is
+    the addresses of `saved` and `verdict` in common/cuda/pool_kernels.h."""
+    def __init__(self, cluster: Cluster | None, inputs: list[_Input],
+                 arrays: list[_View | None], allocate: Callable[[int], Any],
+                 on_thread: bool, keep: int, queue: CudaQueue) -> None: ...
+    def memory(self) -> list[Any]:
+        """The tensors of its plan."""
+    def pair(self, calls: list[_CudaCall],
+             origins: list[_View | None]) -> tuple[list[int], bool]:
+        """For each call, the input that probably has its ids, or -1. Also
+        returns whether all those inputs are the memory of their origins."""
+    def rivals(self, input: int) -> list[int]:
+        """The other inputs of its member with as many ids."""
+    def check(self, queue: CudaQueue, calls: list[_CudaCall],
+              indices: list[int], verdicts: int) -> None: ...
+    def pool(self, queue: CudaQueue, calls: list[_CudaCall], indices: list[int],
+             states: list[tuple[int, int]], rows: int,
+             outputs: list[int]) -> None: ...
+    def sum_gradients(self, queue: CudaQueue, calls: list[_CudaCall],
+                      indices: list[int], states: list[tuple[int, int]],
+                      grads: list[_View], result: int) -> None: ...
+    def find_weight_gradients(self, queue: CudaQueue, calls: list[_CudaCall],
+                              indices: list[int], rows: int, grads: list[_View],
+                              results: list[int]) -> None: ...
 
 class Lookahead:
-    """Plans and pulls the coming batches of one loop."""
+    """Pulls the coming batches of one loop early."""
     def __init__(self, cluster: Cluster) -> None: ...
-    def expect(self, lookups: list[tuple[Any, ...]]) -> None:
-        """Takes the lookups of each later batch. Each is a table, its owner as
-        in `TableCall`, the index of an array, and either None or the axis, the
-        start and the width of a range of that array."""
-    def plan(self, arrays: list[Any], on_thread: bool, keep: int) -> Lookups:
-        """Takes int64 arrays. It leaves out a lookup whose array is None or
-        lacks the range, and announces the keys unless `keep` is 0."""
-    def pull_early(self, lookups: Lookups) -> None:
+    def pull_early(self, batch: BatchKeys) -> None:
         """Pulls in the background, except the tables whose early pulls the
         steps keep repeating."""
-    def finish(self, lookups: Lookups, has_arrived: bool) -> None:
-        """Takes lookups that have arrived, or that are being discarded."""
+    def finish(self, batch: BatchKeys) -> None:
+        """Takes a batch that has arrived, or that is being discarded."""
 
 def announce(cluster: Cluster, tables: list[Table], keys: list[Any],
              keep: int) -> None: ...
 def announcing_helps(cluster: Cluster) -> bool: ...
-
-def pool(calls: list[TableCall], outputs: list[Any]) -> None:
-    """Writes each call's output to a contiguous float32 array."""
-
-def pool_columns(calls: list[TableCall], matrix: Any,
-                 starts: list[int]) -> None:
-    """Writes each call's output to the columns from its start."""
 
 class _Caller:
     def pull(self, parts: list[_Part], **options: Any) -> None: ...

@@ -7,6 +7,7 @@ import pytest
 torch = pytest.importorskip("torch")
 
 from support.attached_shop import ITEMS, distribute  # noqa: E402
+from batch_kinds import each_kind  # noqa: E402, F401
 from counting_device import DEVICE, counting, needs_counts  # noqa: E402
 from paramo.torch import attach  # noqa: E402
 from torch import nn  # noqa: E402
@@ -24,14 +25,18 @@ class Fields(nn.Module):
 
 @needs_counts
 @pytest.mark.parametrize("tables", [1, 6])
-def test_a_pass_copies_once_each_way(cluster, name, tables):
+def test_a_pass_copies_once_each_way(cluster, name, tables, request, kind):
+    """The kernels need only the rows. PyTorch's operators also need a plan from
+    the host, for which the ids go there."""
     plain = Fields(tables)
     distribute(copy.deepcopy(plain), cluster, name).close()
     attached = attach(served := Fields(tables).to(DEVICE), name, cluster)
     ids = ITEMS.to(DEVICE)
     with counting() as counts:
         output = served(ids)
-    assert (counts.downloads, counts.uploads) == (1, 1)
+    has_kernels = request.node.callspec.params["kind"] == "cuda"
+    copies = counts.downloads, counts.uploads
+    assert copies == ((0, 1) if has_kernels else (1, 2))
     torch.testing.assert_close(output.cpu(), plain(ITEMS))
     with counting() as counts:
         attached.refresh()

@@ -6,6 +6,7 @@ import paramo
 
 torch = pytest.importorskip("torch")
 
+from batch_kinds import each_kind  # noqa: E402, F401
 from counting_device import DEVICE, counting, needs_counts  # noqa: E402
 from support.lookup_models import (  # noqa: E402
     Tables,
@@ -19,7 +20,8 @@ from torch import nn  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
 from paramo.torch import private  # noqa: E402
-from paramo.torch.step import id_copies  # noqa: E402
+
+pytestmark = pytest.mark.usefixtures("kind")
 
 LOOPS = ["plain", "prefetch", "prefetch on the device", "accumulate", "clip"]
 
@@ -203,17 +205,6 @@ def test_an_unfilled_output_holds_nan(client, name, monkeypatch):
                 raw = torch.cat(outputs).cpu()
             assert raw.shape == (sum(sizes), 2) and raw.isnan().all()
             assert torch.cat(outputs).isfinite().all()
-
-
-@pytest.mark.parametrize("spread", [0, id_copies._SPREAD_MAX])
-def test_views_of_one_storage_are_read(spread, monkeypatch):
-    def views(ids):
-        return ids[1], ids[:, 2], ids.T[1:], ids[2, 1].expand(3), ids.int()[:0]
-
-    monkeypatch.setattr(id_copies, "_SPREAD_MAX", spread)
-    ids = torch.arange(12).view(3, 4)
-    found = id_copies.read(views(ids.to(DEVICE)))
-    assert [x.tolist() for x in found] == [x.tolist() for x in views(ids)]
 
 
 @pytest.mark.parametrize("mode", [torch.enable_grad, torch.inference_mode])

@@ -123,7 +123,7 @@ def test_work_grows_with_neither_tables_nor_parameters(
     assert few == many
     if dense == "external":  # one wait is the test's own upload of the ids
         waits = [many[x][0].waits - 1 for x in ("plain", "clip", "own clip")]
-        assert waits == [3, 4, 4]
+        assert waits == [2, 3, 3]
 
 
 def test_a_group_without_ids_has_gradients_without_rows(cluster, name):

@@ -10,9 +10,9 @@ import torch
 from torch import Tensor, nn
 
 from paramo.torch import private
+from paramo.torch.batch.call import Call
+from paramo.torch.batch.inputs import copy_of, note_origin
 from paramo.torch.embedding import EmbeddingBag
-from paramo.torch.step import id_copies
-from paramo.torch.step.calls import Call
 from paramo.torch.step.dry_run import running
 from paramo.torch.step.reads import reads
 
@@ -109,35 +109,69 @@ def _make_calls(
         return []
     if not (ids.ndim == 1 and numbers.keys() >= {name for _, name in wanted}):
         return []
-    given = [ids, features.offsets()]
+    offsets = features.offsets()
+    if offsets.shape != (len(features.keys()) * count + 1,):
+        return []
     if weights is not None:
         modes = {module.mode for module, _ in wanted}
         fits = weights.shape == ids.shape and weights.is_floating_point()
         if weights.requires_grad or not fits or modes != {"sum"}:
             return []
-        given.append(weights)
-    keys, offsets, *rest = id_copies.read(given)
-    floats = rest[0] if rest else None
-    size = len(features.keys()) * count + 1
-    if offsets.shape != (size,) or offsets[0] or offsets[-1] != len(keys):
+    divide = _host_features if ids.is_cpu else _device_features
+    if not (count and (parts := divide(features, offsets, weights))):
         return []
     calls = []
-    device = ids.device
-    is_weighted = floats is not None
     for module, name in wanted:
         rows = module._begin_call(ids)
-        first = numbers[name] * count
-        starts = offsets[first : first + count + 1]
-        own = slice(starts[0], starts[-1])
         call = Call(
             rows,
-            (module.mode, module.padding_idx, True),
+            (module.mode, module.padding_idx, False),
             (count,),
-            device,
+            ids.device,
             module._output_dtype or rows.gradient.handle.dtype,
-            is_weighted,
+            weights is not None,
         )
-        own_weights = None if floats is None else floats[own]
-        call.read(keys[own], starts - own.start, own_weights)
+        if ids.is_cpu:
+            call.read(*parts[numbers[name]])
+        else:
+            origin, *copies = parts[numbers[name]]
+            call.keep(*copies)
+            note_origin(call, origin)
         calls.append(call)
     return calls
+
+
+def _host_features(
+    features: Any, offsets: Tensor, weights: Tensor | None
+) -> list[tuple[Any, ...]]:
+    """Returns the ids, offsets and weights of each feature, as arrays."""
+    ids = features.values().long().numpy()
+    starts = offsets.long().numpy(force=True)
+    if starts[0] or starts[-1] != len(ids):
+        return []
+    floats = None if weights is None else weights.float().numpy(force=True)
+    count = features.stride()
+    ends = starts[::count].tolist()
+    own = starts[:-1].reshape(-1, count) - starts[:-1:count, None]
+    return [
+        (ids[first:end], bags, None if floats is None else floats[first:end])
+        for first, end, bags in zip(ends, ends[1:], own, strict=False)
+    ]
+
+
+def _device_features(
+    features: Any, offsets: Tensor, weights: Tensor | None
+) -> list[tuple[Any, ...]]:
+    """Returns each feature's own ids, and copies of its ids, offsets and
+    weights. TorchRec waits for the device unless it knows the lengths."""
+    ids = features.values()
+    sizes = features.length_per_key()
+    if sum(sizes) != len(ids):
+        return []
+    starts = offsets[:-1].long().reshape(len(sizes), -1)
+    floats: Any = [None] * len(sizes)
+    if weights is not None:
+        floats = copy_of(weights, torch.float32).split(sizes)
+    copies = copy_of(ids, torch.int64).split(sizes)
+    bags = (starts - starts[:, :1]).unbind()
+    return list(zip(ids.split(sizes), copies, bags, floats, strict=True))

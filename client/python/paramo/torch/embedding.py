@@ -14,12 +14,12 @@ from paramo.default_cluster import lazy_cluster
 from paramo.rules import Initializer, Normal, Rule
 from paramo.table import Table
 from paramo.torch import private
+from paramo.torch.batch.call import Pooling
+from paramo.torch.batch.inputs import check_keys, make_call
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.names import digest, table_name
 from paramo.torch.registry import registry
-from paramo.torch.step.calls import Pooling
 from paramo.torch.step.dry_run import running
-from paramo.torch.step.inputs import check_keys, make_call
 from paramo.torch.step.module import TableModule
 from paramo.torch.step.reads import reads
 from paramo.torch.table.reset import admit_reset
@@ -247,9 +247,9 @@ class _SingleTable(TableModule):
             return recorder.look_up(rows, pooling, dtype, ids, offsets, weights)
         call = make_call(rows, pooling, dtype, ids, offsets, weights)
         shared = reads(self.cluster)
-        if not private.IS_TESTED:
-            return shared.read(call, weights)
-        return (shared.defer if self._defers else shared.read)(call, weights)
+        if self._defers and private.IS_TESTED:
+            return shared.defer(call, weights)
+        return shared.look_up(call, weights)
 
 
 def _unsigned(ids: Any) -> Any:

@@ -137,6 +137,9 @@ backward_pass_id = _find("torch._C", "_current_graph_task_id")
 after_backward = _find(
     "torch.autograd", "Variable._execution_engine.queue_callback"
 )
+backward_keeps_graph = _find(
+    "torch._C", "_autograd._get_current_graph_task_keep_graph"
+)
 # Returns False within `torch.autograd.grad`.
 is_plain_backward = _find("torch.autograd", "_is_checkpoint_valid")
 _will_execute = _find("torch._C", "_will_engine_execute_node")

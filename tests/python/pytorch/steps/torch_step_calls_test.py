@@ -20,6 +20,8 @@ from support.step_calls import WIDTH, Recommender, count_calls  # noqa: E402
 from torch import distributed, nn  # noqa: E402
 
 from paramo.torch import distribute  # noqa: E402
+from paramo.torch.step import key_predictor  # noqa: E402
+from paramo.torch.step.expected import Expected  # noqa: E402
 
 FEW, MANY, STEPS = 2, 22, 12
 # The options, and the limits for a step without tables and for each table.
@@ -100,16 +102,13 @@ def test_a_dense_parameter_on_the_servers_has_few_calls(address, name):
 def test_the_native_plans_are_made_again_only_after_a_change(address, name):
     model, batches = with_modules(3)
     plain = torch.optim.Adagrad(model.parameters())
-    expect = _core.Lookahead.expect
     with (
         paramo.connect(address) as client,
         distribute(model, plain, client, name=name) as optimizer,
         mock.patch.object(_core, "StepPlan", wraps=_core.StepPlan) as plans,
-        mock.patch.object(
-            _core.Lookahead, "expect", lambda *x: expected.append(expect(*x))
-        ),
+        mock.patch.object(key_predictor, "Expected", wraps=Expected) as made,
     ):
-        expected, counts = [], []
+        counts = []
         for step, batch in enumerate(optimizer.prefetch(batches)):
             group = optimizer.param_groups[0]
             group["lr"] *= 0.9
@@ -119,7 +118,7 @@ def test_the_native_plans_are_made_again_only_after_a_change(address, name):
             optimizer.zero_grad()
             counts.append(plans.call_count)
     assert counts[1:] == [counts[1]] * 5 + [counts[1] + 1] * 6
-    assert len(expected) == 1
+    assert made.call_count == 2  # an empty one, and that of the three tables
 
 
 @pytest.mark.filterwarnings("ignore:.*(TorchScript|deprecated)")

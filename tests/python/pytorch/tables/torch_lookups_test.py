@@ -29,8 +29,8 @@ from support.lookup_models import (  # noqa: E402
 from torch import nn  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
-from paramo.torch.step.calls import Call  # noqa: E402
-from paramo.torch.step.lookup import Lookups  # noqa: E402
+from paramo.torch.batch.call import Call  # noqa: E402
+from paramo.torch.batch.cpu import CpuBatch  # noqa: E402
 
 ADMISSION = {"admit_after": 2, "init": paramo.Normal(1)}
 
@@ -73,7 +73,7 @@ def native_calls(monkeypatch):
         return call
 
     classes = [x for x in vars(_core).values() if isinstance(x, type)]
-    classes.remove(_core.TableCall)  # a module's own call makes one
+    classes.remove(_core.HostCall)  # a module's own call makes one
     for owner in (_core, *classes):
         for name, value in list(vars(owner).items()):
             if isinstance(value, property):
@@ -112,7 +112,7 @@ def test_hashed_tables_and_bags_share_the_calls(client, name, native_calls):
     with distributed(hashed, client, name):
         native_calls.clear()
         sum([table(ids) for table in hashed]).sum().backward()
-        for call in ("serve", "pool", "sum_gradients"):
+        for call in ("cover", "pool", "sum_gradients"):
             assert native_calls[call] == 1
 
 
@@ -360,7 +360,7 @@ def test_a_failed_backward_pass_adds_nothing_to_the_next(client, name):
 
 def test_rows_are_freed_without_the_garbage_collector(client, name):
     def count():
-        return sum(type(x) in (Call, Lookups) for x in gc.get_objects())
+        return sum(type(x) in (Call, CpuBatch) for x in gc.get_objects())
 
     model = Tables()
     with distributed(model, client, name) as optimizer:

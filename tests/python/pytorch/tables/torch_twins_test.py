@@ -127,3 +127,31 @@ def test_two_workers_average_and_clip_the_sum(address, name, policy):
     expected = train(plain, ADAGRAD(plain.parameters()), clip=clip)
     for trained in run_workers(address, 2, work):
         close(trained, expected)
+
+
+@pytest.mark.parametrize("has_hook", [False, True])
+@pytest.mark.parametrize("policy", ["alone", "hybrid"])
+def test_pytorch_clips_the_sum(client, name, policy, has_hook):
+    def clipped(model, optimizer):
+        norms = []
+
+        def clip():
+            norms.append(nn.utils.clip_grad_norm_(model.parameters(), 0.1))
+
+        if has_hook:  # autograd then accumulates that module's gradient
+            model.bag.weight.register_hook(lambda grad: grad)
+        return train(model, optimizer, clip=clip), norms
+
+    model = Ranker(cluster=client, name=f"{name}-items", existing="resume")
+    plain = Ranker()
+    with remote.distribute(
+        model,
+        ADAGRAD(model.parameters()),
+        client,
+        name=name,
+        **POLICIES[policy],
+    ) as optimizer:
+        close(
+            clipped(model, optimizer),
+            clipped(plain, ADAGRAD(plain.parameters())),
+        )

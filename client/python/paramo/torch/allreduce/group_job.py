@@ -14,6 +14,7 @@ from paramo.job import Job, _is_failure
 from paramo.torch.data.receipts import keys_on_all_shards
 from paramo.torch.step.table_set import TableSet
 from paramo.torch.table import gradient
+from paramo.torch.tensor import foreach
 
 _SNAPSHOT_POLL_SECONDS = 0.005
 _ROUND_SECONDS = 4.0  # half of the time for which a snapshot waits
@@ -64,8 +65,7 @@ class GroupJob(Membership):
     def has_overflow(self) -> bool:
         """Whether a gradient that the group does not reduce is not finite."""
         held = self._tables.gradients().values() if self._is_scaled else ()
-        grads = gradient.get_all(list(held))
-        return not gradient.all_finite([x[1] for x in grads if x])
+        return not foreach.all_finite(gradient.flat(list(held)))
 
     def admit_snapshot(self, save: Callable[[], object]) -> bool:
         """Lets a snapshot that waits take its cut, if `save` succeeds.

@@ -86,8 +86,9 @@ class Update(StepPlacement):
         has_gradients = self.has_batch and self._unscale(step)
         if not (job and self.has_batch):
             return None, PROCEED if has_gradients else SKIP
-        verdict = self._check_gradients(has_gradients)
         self._state.pipeline.tables.bind()
+        self._state.pipeline.start_downloads()
+        verdict = self._check_gradients(has_gradients)
         if (weight := backward.counted_weight) != round(weight):
             raise invalid(
                 f"weigh got {weight}, but tables need a whole number",
@@ -217,7 +218,9 @@ class Update(StepPlacement):
         """Decides alike on all workers, because they have the same mean."""
         if not (has_gradients and self._state.model):
             return PROCEED if has_gradients else SKIP
-        return rejection(finite.check_gradients(self._state.model))
+        error = finite.check_gradients(self._state.model)
+        late = error and self._state.pipeline.reads.late_error()
+        return rejection(late or error)
 
     def _evaluate(self, closure: Callable[[], Any]) -> Any:
         """Averages the loss, which a line search must see on all workers."""

@@ -104,11 +104,14 @@ class Stepper:
         return self._steps.defer(error)
 
     def _prepare(self, step: Step, outcome: Outcome) -> PendingStep | None:
-        push, verdict = self._placement.reduce(step)
-        outcome.record(verdict)
-        if push is None:
-            return None
-        pending = self._pipeline.prepare(push, step.loss)
+        try:
+            push, verdict = self._placement.reduce(step)
+            outcome.record(verdict)
+            if push is None:
+                return None
+            pending = self._pipeline.prepare(push, step.loss)
+        finally:
+            self._pipeline.forget_downloads()
         outcome.record(self._placement.review(pending))
         return pending
 

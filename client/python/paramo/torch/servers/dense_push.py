@@ -14,7 +14,8 @@ from paramo.torch.servers.parameter import RemoteParameter
 from paramo.torch.step.push_plan import OptionWatch
 from paramo.torch.table import decay, translate
 from paramo.torch.table.translate import Group
-from paramo.torch.tensor import foreach, transfer
+from paramo.torch.tensor import foreach
+from paramo.torch.tensor.download import Download
 
 
 class DensePush:
@@ -41,10 +42,36 @@ class DensePush:
         # The parameters of a group whose options the servers' rule lacks, its
         # sign, and its weight decay.
         self._adjusted: list[tuple[range, bool, float]] = []
+        self._is_on_device = False  # in the last step
+        self._started: tuple[dict[int, Tensor], Download] | None = None
 
-    def collect(self) -> tuple[list[Any], list[float]]:
-        """Returns each tensor's gradient or None, and the factors on the rates.
-        It downloads all gradients in one copy."""
+    def start_download(self) -> None:
+        """Lets the step's first wait for a device also cover `collect`."""
+        if self._is_on_device:
+            grads = self._gradients()
+            self._started = grads, Download(list(grads.values()), checks=True)
+
+    def forget_download(self) -> None:
+        self._started = None
+
+    def collect(self) -> tuple[list[Any], list[float], bool]:
+        """Returns each tensor's gradient or None, the factors on the rates, and
+        whether a device has found all gradients finite. It downloads all
+        gradients in one copy."""
+        grads, download = self._started or (self._gradients(), None)
+        hosts = list(grads.values())
+        self._is_on_device = bool([x for x in hosts if not x.is_cpu])
+        are_finite = not hosts
+        if self._is_on_device:
+            download = download or Download(hosts, checks=True)
+            hosts, are_finite = download.wait(), download.are_finite()
+        arrays: list[Any] = [None] * len(self._parameters)
+        for i, host in zip(grads, hosts, strict=True):
+            arrays[i] = host.float().numpy(force=True)
+        rates = [float(x["lr"]) / rate for x, rate in self._rates]
+        return arrays, rates, are_finite
+
+    def _gradients(self) -> dict[int, Tensor]:
         if self._options.have_changed():
             self._decide()
             self._options.accept()
@@ -57,11 +84,7 @@ class DensePush:
             own = [i for i in indices if i in grads]
             found = self._adjust(own, grads, maximizes, factor)
             grads.update(zip(own, found, strict=True))
-        hosts = transfer.download_all(list(grads.values()))
-        arrays: list[Any] = [None] * len(self._parameters)
-        for i, host in zip(grads, hosts, strict=True):
-            arrays[i] = host.float().numpy(force=True)
-        return arrays, [float(x["lr"]) / rate for x, rate in self._rates]
+        return grads
 
     def _decide(self) -> None:
         self.tensors = []

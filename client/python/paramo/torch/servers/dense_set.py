@@ -316,15 +316,22 @@ class DenseSet:
         for remote in self.usual:
             remote.base = remote.local().clone()
 
-    def upload_changes(self) -> bool:
+    def upload_changes(
+        self, before_wait: Callable[[], None] | None = None
+    ) -> bool:
         """Uploads modified weights and the wrapped optimizer's state.
 
         Returns False if it discarded them instead; see `Team.prepare_assign`.
+
+        Args:
+            before_wait: precedes the comparison, which waits for a device.
         """
         if new := self.open():
             self.record_names()
             for remote, values in self.pull(new):
                 remote.base = values
+        if before_wait:
+            before_wait()
         modified = self.uploaded = self.modified()
         states = self._take_moments()
         changed = [

@@ -219,8 +219,9 @@ class OnServers(Placement):
         is_first = not pipeline.steps.count
         startup.before_step()
         tables.bind()
-        is_valid = self.dense.upload_changes()
+        is_valid = self.dense.upload_changes(pipeline.start_downloads)
         if self._shared.lone_assigners:
+            pipeline.forget_downloads()  # weight decay needs the new weights
             is_valid &= self._step_after_peers()
         self._changes.after_upload_of_step()
         self.dense.write_check.check_step()

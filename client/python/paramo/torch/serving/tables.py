@@ -13,7 +13,6 @@ from paramo.torch import private
 from paramo.torch.serving.binding import Binding, Weights
 from paramo.torch.serving.calls import in_request
 from paramo.torch.serving.follower import Follower
-from paramo.torch.serving.lookup import Pooling
 from paramo.torch.serving.source import refusal
 from paramo.torch.step.module import TableModule
 from paramo.torch.tensor import jagged
@@ -75,21 +74,15 @@ class ServedTables:
         is_usual = type(ids) is Tensor and ids.dtype is torch.int64
         if not is_usual or private.tracing_state():
             _check_ids(ids, rows.name)
-        how = Pooling(
-            self.name,
-            rows,
-            mode,
-            module.padding_idx,
-            mode is not None and module.include_last_offset,
-            rows.gradient.handle.dtype,
-        )
+        has_last = mode is not None and module.include_last_offset
+        how = mode, module.padding_idx, has_last
+        given = self.name, rows, how, ids, offsets, weights
         request = self._follower.context.get()
         if request and request.thread == get_ident():
-            return request.look_up(how, ids, offsets, weights)
-        inputs = ids, offsets, weights
+            return request.look_up(*given)
         output: Tensor = in_request(
             self._follower,
-            lambda: self._follower.current().look_up(how, *inputs),
+            lambda: self._follower.current().look_up(*given),
             (),
             {},
         )

@@ -21,10 +21,10 @@ from torch import Tensor, nn
 from torch.nn.modules.module import register_module_forward_pre_hook
 
 from paramo.torch import private
+from paramo.torch.batch.call import Pooling
+from paramo.torch.batch.inputs import count_bags
 from paramo.torch.foreign import is_instance
 from paramo.torch.messages import invalid
-from paramo.torch.step.calls import Pooling
-from paramo.torch.step.inputs import count_bags
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor.virtual import Virtual, aten, written
 

@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 
 from paramo import _core
 from paramo.cluster import Cluster
 from paramo.internal import Link
+from paramo.torch.batch.call import Call, read_on_host
+from paramo.torch.batch.inputs import check_keys
+from paramo.torch.batch.table_batch import TableBatch
 from paramo.torch.messages import invalid
 from paramo.torch.step import batch_tensors, key_sources
 from paramo.torch.step.batch_tensors import Named
-from paramo.torch.step.calls import Integers
 from paramo.torch.step.dry_run import DryRun, LookupsOf
-from paramo.torch.step.expected import Expected, Key
-from paramo.torch.step.inputs import check_keys, host_integers
+from paramo.torch.step.expected import Expected, Items, Key
 from paramo.torch.step.key_sources import Constant, KeySource
-from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.misses import Misses
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import jagged
@@ -47,24 +48,29 @@ class Prediction(NamedTuple):
     """The planned lookups of one batch."""
 
     expected: Expected
-    lookups: Lookups
+    batches: dict[TableBatch, Items]
 
     def has_table(self, rows: Rows) -> bool:
-        own = (i for i, x in enumerate(self.lookups.tables) if x is rows)
-        return any(map(self.lookups.native.has_lookup, own))
+        return any(
+            batch.native.has_input(index)
+            for batch in self.batches
+            for index, own in enumerate(batch.inputs.tables)
+            if own is rows
+        )
 
 
 class KeyPredictor:
     """Attributes:
-    native: plans and pulls the expected lookups.
+    native: pulls the expected lookups early.
     takes_lists: each item of the loop is a list of batches.
     """
 
     def __init__(
         self, cluster: Cluster, keys: KeysOf | None, lookups: LookupsOf | None
     ) -> None:
-        self.native = _core.Lookahead(Link(cluster).native)
-        self._expected = Expected([], None)
+        self._cluster = Link(cluster).native
+        self.native = _core.Lookahead(self._cluster)
+        self._expected = Expected(self._cluster, [], None)
         # Lists the lookups of a batch, unless they must be learned.
         self._inputs: Callable[[Any], list[tuple[Rows, Tensor]]] | None = None
         advice = f"If the model computes its keys, {KEYS_HINT}"
@@ -101,7 +107,7 @@ class KeyPredictor:
         self._sources = {}
 
     def predict(self, batch: Any, on_thread: bool, keep: int) -> Prediction:
-        """Takes the options of the native `Lookahead.plan`."""
+        """Takes the options of `TableBatch.plan`."""
         if self._inputs is None:
             sources = self.sources
             expected = self._expect(list(sources), list(sources.values()))
@@ -114,9 +120,8 @@ class KeyPredictor:
             ]
             keys = [(rows, i) for i, (rows, _) in enumerate(named)]
             expected = self._expect(keys, None)
-            arrays = host_integers([ids for _, ids in named])
-        native = self.native.plan(arrays, on_thread, keep)
-        return Prediction(expected, Lookups(native, expected.distinct))
+            arrays = [ids for _, ids in named]
+        return Prediction(expected, expected.plan(arrays, on_thread, keep))
 
     def is_current(self, prediction: Prediction | None) -> bool:
         """Returns whether it has all known sources, and the present tables."""
@@ -127,20 +132,33 @@ class KeyPredictor:
         is_whole = keys == expected.keys or set(keys) <= set(expected.keys)
         return is_whole and expected.has_current_tables()
 
-    def note_hits(self, prediction: Prediction, found: list[int]) -> None:
-        """Takes the result of `Lookups.serve`."""
-        if items := prediction.expected.items:
-            self._sources.update([items[i] for i in found if i >= 0])
+    def serve(self, prediction: Prediction, calls: Sequence[Call]) -> bool:
+        """Gives the rows that have arrived to the calls with the same ids.
+        Returns whether there was one."""
+        hits: list[int] = []
+        for batch, items in prediction.batches.items():
+            own = [x for x in calls if x.device == batch.device]
+            if own and batch.rows is not None:
+                hits += (found := batch.serve(own))
+                if items:
+                    self._sources.update(map(items.__getitem__, found))
+        return bool(hits)
 
-    def learn(self, rows: Rows, keys: Integers) -> None:
-        """Takes a lookup of the current batch that was not predicted."""
-        ids = torch.from_numpy(keys)
+    def learn(self, calls: Sequence[Call]) -> None:
+        """Takes the lookups of the current batch that were not predicted."""
         if self._inputs is not None:
             return
-        if self.misses.is_hopeless(rows):  # it is pulled on demand
+        hopeless = {x.rows for x in calls if self.misses.is_hopeless(x.rows)}
+        if hopeless:  # they are pulled on demand
             earlier = self._earlier.items()
-            self._earlier = {x: y for x, y in earlier if x[0] is not rows}
-            return
+            self._earlier = {x: y for x, y in earlier if x[0] not in hopeless}
+        read_on_host(calls := [x for x in calls if x.rows not in hopeless])
+        for call in calls:
+            if call.host:
+                ids = np.frombuffer(call.host.ids(), np.int64)
+                self._learn(call.rows, torch.from_numpy(ids))
+
+    def _learn(self, rows: Rows, ids: Tensor) -> None:
         if (batches := self._tensors) is None:
             batches = list(map(batch_tensors.on_host, self._batches))
             self._tensors = batches
@@ -154,7 +172,7 @@ class KeyPredictor:
         )
         found = filter(None, (key_sources.find(x, ids) for x in batches))
         source = next(known, None) or next(found, None)
-        source = source or Constant(keys)
+        source = source or Constant(ids)
         self._sources[rows, id(source)] = source
 
     def _expect(
@@ -162,9 +180,7 @@ class KeyPredictor:
     ) -> Expected:
         expected = self._expected
         if keys != expected.keys or not expected.has_current_tables():
-            expected = Expected(keys, sources)
-            self.native.expect(expected.lookups)
-            self._expected = expected
+            expected = self._expected = Expected(self._cluster, keys, sources)
         return expected
 
 

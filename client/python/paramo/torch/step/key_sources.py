@@ -9,11 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-import torch
 from torch import Tensor
 
 from paramo.torch.step.batch_tensors import FEATURES, Named, Path
-from paramo.torch.step.calls import Integers
 
 _CANDIDATES_MAX = 256  # of one dimension of one tensor
 _ALL = slice(None)
@@ -39,7 +37,7 @@ class Slice(NamedTuple):
         return list(tensors)[self.place[0]] if is_alike else None
 
     def keys(self, tensors: Mapping[Path, Any]) -> Any:
-        """Takes tensors or arrays, and returns a view of one, or None."""
+        """Returns a view of one of the tensors, or None."""
         path = self.path if self.path in tensors else self.path_in(tensors)
         if path is None:
             return None
@@ -56,7 +54,7 @@ class Slice(NamedTuple):
 class Constant(NamedTuple):
     """The same keys in every batch, such as the positions of a sequence."""
 
-    ids: Integers
+    ids: Tensor
 
     def keys(self, tensors: Mapping[Path, Any]) -> Any:
         return self.ids
@@ -69,7 +67,6 @@ def predicts(source: KeySource, tensors: Named, ids: Tensor) -> bool:
     """Takes tensors on the host."""
     if (keys := source.keys(tensors)) is None:
         return False
-    keys = torch.as_tensor(keys, device="cpu")
     return keys.numel() == ids.numel() and bool(
         keys.reshape(-1).long().equal(ids.reshape(-1))
     )

@@ -64,7 +64,7 @@ class Binding:
 
     def __init__(self, optimizer: Optimizer, listing: Listing) -> None:
         self._members = combined.members_of(optimizer)
-        self._listing = listing
+        self.listing = listing
         tables = listing.groups
         self._states = self._all_states()
         self._moments = [optimizer.state.get(x.gradient.handle) for x in tables]
@@ -73,7 +73,7 @@ class Binding:
 
     def is_current(self, listing: Listing) -> bool:
         return (
-            listing is self._listing
+            listing is self.listing
             and self._tables == list(map(_BINDING, listing.groups))
             and not any(self._moments)
             and self._states.keys() == self._all_states().keys()

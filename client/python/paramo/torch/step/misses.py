@@ -5,8 +5,8 @@ from __future__ import annotations
 import weakref
 from collections.abc import Sequence
 
+from paramo.torch.batch.call import Call
 from paramo.torch.messages import say, warn
-from paramo.torch.step.calls import Call
 from paramo.torch.table.rows import Rows
 
 _MISSES_MAX = 4  # batches in a row
@@ -35,7 +35,7 @@ class Misses:
     def note_hits(self, calls: Sequence[Call]) -> None:
         """Takes calls of which some may still lack their rows."""
         if self._waits:
-            self._hit.update([x.rows for x in calls if x.lookups])
+            self._hit.update([x.rows for x in calls if x.batch])
 
     def note_miss(self, rows: Rows, was_predicted: bool) -> None:
         self._missed[rows] = was_predicted or self._missed.get(rows, False)

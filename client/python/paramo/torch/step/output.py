@@ -14,10 +14,11 @@ import torch
 from torch import Tensor
 
 from paramo.torch import private
-from paramo.torch.step import pooling
-from paramo.torch.step.calls import Call, Summed, refuse_batched
+from paramo.torch.batch import pooling
+from paramo.torch.batch.call import Call, refuse_batched
+from paramo.torch.batch.table_batch import Summed
 from paramo.torch.step.sample_weights import SampleWeights, stand_in
-from paramo.torch.step.table_set import check_driven
+from paramo.torch.step.table_set import check_driven, merge_twins_after_pass
 from paramo.torch.table import accumulate
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import transfer
@@ -102,6 +103,8 @@ class _HandOver(torch.autograd.Function):
         results: list[Tensor | None] = [None] * len(calls)
         if private.is_plain_backward():
             check_driven([calls[i].rows for i in used])
+            if twins := [x for i in used if (x := calls[i].rows).may_have_twin]:
+                merge_twins_after_pass(twins[0].cluster)
             weights = [calls[i].rows.gradient.handle for i in used]
             returned = {used[i] for i in private.hooked(weights)}
             handed = ctx.handed.setdefault(private.backward_pass_id(), [])
@@ -123,8 +126,8 @@ def _for_autograd(call: Call, grad: Tensor) -> Tensor | None:
     weight = call.rows.gradient.handle
     refuse_batched(call, grad)
     [summed] = pooling.sum_gradients([call], [grad])
-    planned, sums = summed.gradient.member(0, weight.device)
-    if (result := weight.for_autograd(planned.keys, sums)) is None:
+    keys, sums = summed.gradient.keys(0), summed.gradient.member(0)
+    if (result := weight.for_autograd(keys, sums)) is None:
         _add_gradients([summed])
     return result
 
@@ -154,3 +157,7 @@ class _Sum(torch.autograd.Function):
         with torch.no_grad(), transfer.between({x.stream for x in calls}):
             grads = [grad for _, _, grad in handed]
             _add_gradients(pooling.sum_gradients(calls, grads))
+        on_device = [x for x in calls if x.tensors and not x.learns_weights]
+        if on_device and not private.backward_keeps_graph():
+            for call in on_device:
+                call.release()

@@ -13,7 +13,7 @@ from paramo.connection import Ack
 from paramo.errors import ParamoError
 from paramo.internal import Membership
 from paramo.step_meter import Phase, StepMeter
-from paramo.torch.step.lookup import Lookups
+from paramo.torch.batch.table_batch import TableBatch
 
 
 @dataclass
@@ -41,7 +41,7 @@ class PendingStep:
     examples: int
     loss: float | None
     dense: Any
-    lookups: list[Lookups]
+    lookups: list[TableBatch]
     staleness: int
     timeout: float | None
     meter: StepMeter | None = None

@@ -14,6 +14,7 @@ from paramo.internal import Link
 from paramo.torch.messages import rejected_gradient
 from paramo.torch.registry import registry
 from paramo.torch.step.pending import PendingStep
+from paramo.torch.step.reads import reads
 from paramo.torch.step.steps import Steps
 from paramo.torch.step.table_set import TableSet, hiding_tables
 from paramo.torch.table import gradient
@@ -61,6 +62,7 @@ class Pipeline:
         self.steps = Steps(cluster)
         self.dense: Any = None
         self.is_sending = False
+        self.reads = reads(cluster)
         self._native = Link(cluster).native
         self._plan = _core.StepPlan({}, [])
         self._planned: tuple[Any, Any] = None, None  # its arguments
@@ -98,6 +100,20 @@ class Pipeline:
         if pushes := self._shared.pushes:
             pushes.take(marks for _, marks in shares)
 
+    def start_downloads(self) -> None:
+        """Queues the copies of the gradients with their checks, so that the
+        step's next wait for a device is its only one. Follows `tables.bind`.
+        The gradients must then not be changed in place before `prepare`."""
+        if self.reads.has_devices:
+            self.tables.push_plan.start_download()
+        if self.dense:
+            self.dense.push.start_download()
+
+    def forget_downloads(self) -> None:
+        self.tables.forget_download()
+        if self.dense:
+            self.dense.push.forget_download()
+
     def prepare(self, push: Push, loss: Any) -> PendingStep:
         """Makes the step's push. This is the only place that decides whether
         a step is refused for lack of room; the shards accept all others."""
@@ -113,7 +129,8 @@ class Pipeline:
         if push.has_gradients:
             if name := self._add_gradients(call):
                 what = f"the gradient of table {name}"
-                rejection = rejected_gradient(what, name)
+                late = self.reads.late_error()
+                rejection = late or rejected_gradient(what, name)
             elif refusal := _admit(call):
                 call.clear()  # the batch is not trained
             if rejection or refusal:
@@ -143,13 +160,16 @@ class Pipeline:
         tables = self.tables.push_plan
         rows = tables.collect()
         dense = self.dense.push if self.dense else None
-        grads, rates = dense.collect() if dense else ([], [])
+        grads, rates, are_finite = dense.collect() if dense else ([], [], True)
         tensors = dense and dense.tensors
         planned = self._planned
         if planned[0] is not tables.rates_of or planned[1] is not tensors:
             self._plan = _core.StepPlan(tables.rates_of, tensors or [])
             self._planned = tables.rates_of, tensors
-        return self._plan.add_gradients(call, *rows, grads, rates)
+        are_finite &= rows.are_finite
+        return self._plan.add_gradients(
+            call, *rows[:3], grads, rates, are_finite
+        )
 
     def _forget_step_counts(self) -> None:
         for rows in self.tables.groups():

@@ -15,10 +15,11 @@ from typing import Any, Generic, TypeVar
 from paramo import _core
 from paramo.cluster import Cluster
 from paramo.internal import Link, fed_shards
+from paramo.torch.batch.call import Call
+from paramo.torch.batch.table_batch import TableBatch
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
 from paramo.torch.step import accelerated
-from paramo.torch.step.calls import Call
 from paramo.torch.step.dry_run import LookupsOf as LookupsOf
 from paramo.torch.step.key_predictor import (
     KEYS_HINT,
@@ -27,7 +28,6 @@ from paramo.torch.step.key_predictor import (
     Prediction,
 )
 from paramo.torch.step.key_predictor import KeysOf as KeysOf
-from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.read_order import FAR_BATCHES, ReadOrder
 from paramo.torch.step.reads import reads
 from paramo.torch.step.steps import Steps
@@ -183,6 +183,7 @@ class Prefetcher:
         self._current = self._newest = _Batch(None)
         self._is_used = True  # a lookup or a step has followed `_current`
         self._held: list[Prediction] = []  # of the batches taken with it
+        self._last_served = 0  # the index of one of those
         self._has_accelerate = "accelerate" in sys.modules
 
     @property
@@ -222,7 +223,7 @@ class Prefetcher:
         if self._error is not None:
             raise self._error
 
-    def plan(self, step: int) -> list[Lookups]:
+    def plan(self, step: int) -> list[TableBatch]:
         """Returns the lookups to pull with `step`, for the coming batches."""
         self._current.prediction = None
         self._is_used = True
@@ -246,7 +247,7 @@ class Prefetcher:
                     before, self._current.value, self._coming[-1].value
                 )
         self.order.watch(self._current.value, self._near + FAR_BATCHES)
-        lookups = []
+        lookups: list[TableBatch] = []
         for index, batch in enumerate(self._coming):
             if index >= self._near and not batch.is_near:
                 break
@@ -259,7 +260,7 @@ class Prefetcher:
             batch.step = step
             batch.is_near = True
             assert batch.prediction
-            lookups.append(batch.prediction.lookups)
+            lookups += batch.prediction.batches
         return lookups
 
     def serve(self, calls: Sequence[Call]) -> None:
@@ -268,15 +269,23 @@ class Prefetcher:
         predictor = self.predictor
         missing = calls
         predictions = self._with_rows()
-        for prediction in predictions:
-            if missing and prediction.lookups.arrived:
-                found = prediction.lookups.serve(missing)
-                predictor.note_hits(prediction, found)
-                missing = [x for x in missing if x.lookups is None]
+        # A loop that holds several batches usually computes them in order, and
+        # each comparison may wait for a device.
+        turns = list(enumerate(predictions))
+        first = self._last_served
+        for turn, prediction in turns[first:] + turns[:first]:
+            if missing and predictor.serve(prediction, missing):
+                self._last_served = turn
+                missing = [x for x in missing if not (x.batch or x.error)]
         predictor.misses.note_hits(calls)
-        for call in missing:
-            was_predicted = any(x.has_table(call.rows) for x in predictions)
-            self._note_miss(call, was_predicted)
+        # An empty lookup equals any empty tensor.
+        if missing := [x for x in missing if x.used and not x.error]:
+            for call in missing:
+                was_predicted = any(x.has_table(call.rows) for x in predictions)
+                predictor.misses.note_miss(
+                    call.rows, call.has_graph and was_predicted
+                )
+            predictor.learn([x for x in missing if x.has_graph])
 
     def _with_rows(self) -> list[Prediction]:
         """Returns those of the taken batches whose rows a step has pulled."""
@@ -284,14 +293,6 @@ class Prefetcher:
             return []
         own = self._current.prediction if self._current.step else None
         return [*self._held, own] if own else self._held
-
-    def _note_miss(self, call: Call, was_predicted: bool) -> None:
-        if len(ids := call.ids()):  # an empty lookup equals any empty tensor
-            self.predictor.misses.note_miss(
-                call.rows, call.has_graph and was_predicted
-            )
-            if call.has_graph:
-                self.predictor.learn(call.rows, ids)
 
     def invalidate(self) -> None:
         """Drops the rows that no step is going to refresh. Another thread
@@ -318,6 +319,7 @@ class Prefetcher:
             was_prefetched = bool(self._current.step) and not self._is_outdated
             self.predictor.end_batches(was_prefetched)
         self._held = [] if self._is_used else self._with_rows()
+        self._last_served = 0
         self._is_used = False
         self.predictor.begin(batch.value)
         self._current = batch
@@ -340,8 +342,8 @@ class Prefetcher:
             if not self.predictor.is_current(batch.prediction):
                 batch.prediction = self._predict(batch, on_thread=True)
             if batch.prediction and not self.staleness:
-                native = batch.prediction.lookups.native
-                self.predictor.native.pull_early(native)
+                for own in batch.prediction.batches:
+                    self.predictor.native.pull_early(own.native)
         far = self._near + FAR_BATCHES
         if self.order.allows_far(far) and _core.announcing_helps(
             self._link.native
@@ -352,9 +354,8 @@ class Prefetcher:
                     batch.prediction = self._predict(batch, on_thread=True)
 
     def _finish_early(self, batch: _Batch) -> None:
-        if batch.prediction:
-            lookups = batch.prediction.lookups
-            self.predictor.native.finish(lookups.native, lookups.arrived)
+        for own in batch.prediction.batches if batch.prediction else ():
+            self.predictor.native.finish(own.native)
 
     @property
     def _near(self) -> int:

@@ -16,8 +16,8 @@ import torch
 from torch import Tensor
 
 from paramo.torch import private
+from paramo.torch.batch.call import Call
 from paramo.torch.step import shared_nodes
-from paramo.torch.step.calls import Call
 from paramo.torch.step.output import Graph
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import raw_access

@@ -17,11 +17,12 @@ from paramo.table import Table
 from paramo.torch.messages import warn
 from paramo.torch.table import decay, gradient, translate
 from paramo.torch.table.accumulate import Sparse
+from paramo.torch.table.group_gradient import GroupGradient
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.sparse_adam import StepCount
 from paramo.torch.table.translate import Group, array, key_array
 from paramo.torch.table.twins import Twins
-from paramo.torch.tensor import transfer
+from paramo.torch.tensor.download import Download
 
 
 class OptionWatch:
@@ -43,11 +44,16 @@ class OptionWatch:
 
 
 class RowGradients(NamedTuple):
-    """Holds the tables' arguments of the native `StepPlan.add_gradients`."""
+    """Holds the tables' arguments of the native `StepPlan.add_gradients`.
+
+    Attributes:
+        are_finite: a device has checked them, or there are none.
+    """
 
     groups: list[Any]
     rates: list[float]
     parts: list[Any]
+    are_finite: bool
 
 
 class _Decision(NamedTuple):
@@ -97,8 +103,19 @@ class PushPlan:
         self._counting = {
             i for i, x in enumerate(tables) if x.pusher.has_sparse_adam
         }
-        self._twins = Twins(optimizer, tables)
+        self.twins = Twins(optimizer, tables)
+        for rows in tables:
+            rows.may_have_twin = rows in self.twins.members
+        self._download: Download | None = None
         self._forget_decisions()
+
+    def start_download(self) -> None:
+        """Lets the step's first wait for a device also cover `collect`."""
+        self.twins.merge()
+        self._download = Download(gradient.flat(self._gradients), checks=True)
+
+    def forget_download(self) -> None:
+        self._download = None
 
     def collect(self) -> RowGradients:
         """Downloads all gradients in one copy."""
@@ -107,21 +124,22 @@ class PushPlan:
                 rows.write_check.check_step()
             self._options.accept()
             self._forget_decisions()
-        for rows in self._twins.merge():
+        for rows in self.twins.merge():
             rows.note_push()
-        self._separate()
         groups, singles = gradient.collect(self._gradients)
+        if self._separate(groups):
+            groups, singles = gradient.collect(self._gradients)
         positions = [i for _, own in groups for i in own] + list(singles)
         rates, counters = self._begin_step(positions)
         if self._counting:
             skipped = self._counting.difference(positions)
             counters += self._count_zero_gradients(sorted(skipped))
-        hosts = transfer.download_all(
+        hosts, are_finite = self._on_host(
             [x.values for x, _ in groups] + [x[1] for x in singles.values()]
         )
         pairs = zip(groups, hosts, strict=False)
         planned = [(x.plans, x.lend(host)) for (x, _), host in pairs]
-        result = RowGradients(planned, rates, [])
+        result = RowGradients(planned, rates, [], are_finite and not singles)
         if singles:
             own = zip(singles.items(), hosts[len(groups) :], strict=True)
             self._add_singles({i: (x[0], y) for (i, x), y in own}, result)
@@ -135,15 +153,28 @@ class PushPlan:
         self._rate_indices: dict[Any, int] = {}
         self._scales = translate.Scales()
 
-    def _separate(self) -> None:
-        """Takes a table out of its group if the table needs its own part."""
+    def _on_host(self, tensors: list[Tensor]) -> tuple[list[Tensor], bool]:
+        """Also returns whether a device has found all values finite."""
+        if not [x for x in tensors if not x.is_cpu]:
+            return tensors, not tensors
+        download = self._download
+        if not (download and download.is_of(tensors)):
+            download = Download(tensors, checks=True)
+        return download.wait(), download.are_finite()
+
+    def _separate(self, groups: list[tuple[GroupGradient, list[int]]]) -> bool:
+        """Takes each table that needs its own part out of its group. Returns
+        whether there was one."""
         decisions = self._decisions
-        for i, own in enumerate(self._gradients):
-            if share := own.handle.share:
+        apart = []
+        for group, positions in groups:
+            for table, i in zip(group.tables, positions, strict=True):
                 decision = decisions[i] if i in decisions else self._decide(i)
-                is_routed = share[0].tables[share[1]] is decision.table
-                if decision.adjust or not is_routed:
-                    own.handle.gradient()
+                if decision.adjust or table is not decision.table:
+                    apart.append(self._gradients[i].handle.held)
+        for held in filter(None, apart):
+            held.leave_group()
+        return bool(apart)
 
     def _begin_step(
         self, positions: list[int]
@@ -175,7 +206,7 @@ class PushPlan:
         None, as after `zero_grad(set_to_none=False)`."""
         parts = []
         for i in positions:
-            held = self._gradients[i].handle.gradient()
+            held = self._gradients[i].handle.held
             if held is not None and not held.is_sent:
                 rows = self._tables[i]
                 parts.append(rows.pusher.step_count.advance(rows.source())[1])
@@ -184,8 +215,7 @@ class PushPlan:
     def _add_singles(
         self, grads: Mapping[int, Sparse], result: RowGradients
     ) -> None:
-        """Adds the tables that are in no group. Each reuses the plan of its
-        lookups if that fits."""
+        """Adds the tables that are in no group."""
         decisions = self._decisions
         tables = self._tables
         weights = _pull(
@@ -195,14 +225,8 @@ class PushPlan:
             rows = tables[i]
             table, rate, adjust, _ = decisions[i]
             values = array(adjust(grad, weights.get(rows)) if adjust else grad)
-            own = rows.gradient.handle.planned
-            fits = values.shape == (len(keys), table.dim)
-            if own and own.keys is keys and own.table is table and fits:
-                result.groups.append((own.plans.select([own.member]), values))
-            else:
-                scale = result.rates[rate]
-                part = table._push_part(key_array(keys), values, scale)
-                result.parts.append(part)
+            part = table._push_part(key_array(keys), values, result.rates[rate])
+            result.parts.append(part)
 
     def _decide(self, position: int) -> _Decision:
         rows = self._tables[position]

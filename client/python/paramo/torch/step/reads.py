@@ -1,95 +1,47 @@
-"""Decides when a connection pulls and pools the rows of its lookups."""
+"""Decides when a connection pulls the rows of its lookups."""
 
 from __future__ import annotations
 
-import threading
 import weakref
-from collections.abc import Callable, Collection, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
 
-import torch
 from torch import Tensor
 
-from paramo import _core
 from paramo.cluster import Cluster
-from paramo.errors import NotFound
+from paramo.errors import InvalidArgument, NotFound
 from paramo.internal import Link
 from paramo.torch import private
+from paramo.torch.batch import pooling
+from paramo.torch.batch.call import Call
+from paramo.torch.batch.table_batch import TableBatch
+from paramo.torch.batch.verdict import Verdict
+from paramo.torch.batch.waiting import WAITING_MAX, Unfilled, Waiting
 from paramo.torch.messages import table_replaced
-from paramo.torch.step import inputs, pooling
-from paramo.torch.step.calls import Call, wait_for_rows
-from paramo.torch.step.lookup import Lookups, distinct_tables
 from paramo.torch.step.output import Graph
 from paramo.torch.step.prepared import PreparedOutputs
 from paramo.torch.step.sources import Sources
-from paramo.torch.tensor import raw_access, transfer
-from paramo.torch.tensor.deferred import Joinable
-
-# Bounds the memory of outputs that a program never uses.
-_WAITING_MAX = 1024
+from paramo.torch.tensor import transfer
 
 
-class _Unfilled(Joinable):
-    """The memory of a deferred output.
+class Reads(Waiting):
+    """Collects lookups into one pull, which precedes the next write.
 
     Attributes:
-        joined: the outputs that were pooled straight into a concatenation with
-            this one. If one is used again, all are filled.
-    """
-
-    joined: Sequence[weakref.ref[_Unfilled]] = ()
-
-    def __init__(self, shared: Reads, call: Call, buffer: Tensor) -> None:
-        self._reads = shared
-        self.call = call
-        self.buffer = buffer
-        self.width = call.rows.dim
-
-    def __call__(self) -> None:
-        if self.buffer is None:
-            return
-        with self._reads.lock:
-            wait_for_rows([self.call])
-            if self.buffer is not None:
-                self._reads.pull()
-                others = [x for ref in self.joined if (x := ref())]
-                _fill(list(dict.fromkeys([self, *others])))
-
-    def write_all(
-        self, waits: Sequence[Any], matrix: Any, bounds: list[tuple[int, int]]
-    ) -> None:
-        joined = list(map(weakref.ref, waits))
-        self._reads.pull(skipped=set(waits))
-        for unfilled in waits:
-            unfilled.joined = joined
-        starts = [start for start, _ in bounds]
-        pooling.fill_columns([x.call for x in waits], matrix, starts)
-
-
-def _fill(candidates: Sequence[_Unfilled]) -> None:
-    own = [x for x in candidates if x.buffer is not None and x.call.lookups]
-    if buffers := [x.buffer for x in own]:
-        raw_access.allow([x for x in buffers if x.is_cpu])
-        pooling.fill([x.call for x in own], buffers)
-    for unfilled in own:
-        unfilled.buffer = None
-
-
-class Reads:
-    """Collects lookups into one pull, which precedes the next write.
+        has_devices: some lookup was not on the CPU.
 
     Threads: any.
     """
 
     def __init__(self, cluster: Cluster) -> None:
-        self.lock = threading.RLock()
+        super().__init__()
         self.graph = Graph()
-        self._waiting: list[_Unfilled] = []
         self._outputs = PreparedOutputs()
         self.sources = Sources()
-        # The lookups since the last write. The graph of their outputs keeps
+        self.has_devices = False
+        # The batches since the last write. The graph of their outputs keeps
         # them alive, so that activation checkpointing can repeat their calls.
-        self._recent: list[weakref.ref[Lookups]] = []
+        self._recent: list[weakref.ref[TableBatch]] = []
+        self._verdicts: list[Verdict] = []  # that nobody has read yet
         # Each waits for an optimizer's steps in flight, if it still exists.
         self.drains: list[weakref.WeakMethod[Callable[[], None]]] = []
         # Raises the error of a step that has returned, or completes the step.
@@ -101,16 +53,12 @@ class Reads:
             self.deferred()
             self.deferred = None
 
-    def read(self, call: Call, weights: Tensor | None) -> Tensor:
+    def look_up(self, call: Call, weights: Tensor | None) -> Tensor:
         """Returns the call's output, after a pull if that is needed.
 
         `weights` are its per-sample weights.
         """
-        self._resolve([call])
-        shape = *call.shape, call.rows.dim
-        values = torch.empty(shape, dtype=call.dtype, device=call.device)
-        pooling.fill([call], [values])
-        return self.graph.attach(call, values, weights)
+        return self.graph.attach(call, self.read(call), weights)
 
     def read_joined(self, calls: Sequence[Call]) -> Tensor:
         """Returns `pooling.joined`, after one pull with the waiting lookups."""
@@ -118,9 +66,8 @@ class Reads:
         return pooling.joined(calls)
 
     def defer(self, call: Call, weights: Tensor | None) -> Tensor:
-        """As `read`, but the output is filled at the next `pull`, or when it is
-        used."""
-        call.pull = self.pull
+        """As `look_up`, but the output is filled at the next `pull`, or when it
+        is used."""
         learns_weights = weights is not None and weights.requires_grad
         has_node = (
             call.has_graph
@@ -128,32 +75,13 @@ class Reads:
             and not learns_weights
         )
         with self.lock:
-            if len(self._waiting) >= _WAITING_MAX:
+            if len(self.waiting) >= WAITING_MAX:
                 self.pull()
             output, buffer = self._outputs.take(call, has_node, self.graph)
-            output._wait = unfilled = _Unfilled(self, call, buffer)
-            self._waiting.append(unfilled)
+            output._wait = Unfilled(self, call, buffer)
         if learns_weights:
             return self.graph.attach(call, output, weights)
         return output
-
-    def pull(
-        self, skipped: Collection[_Unfilled] = (), others: Sequence[Call] = ()
-    ) -> None:
-        """Pulls all waiting lookups, and fills all but the `skipped` ones.
-
-        After an error of the pull, they keep waiting.
-        """
-        with self.lock:
-            if not ((waiting := self._waiting) or others):
-                return
-            calls = [x.call for x in waiting]
-            with transfer.between({x.stream for x in calls}):
-                self._resolve([*calls, *others])
-                if unfilled := [x for x in waiting if x not in skipped]:
-                    _fill(unfilled)
-            self._waiting = []
-            self._outputs.end_pass()
 
     def pull_before_write(self) -> None:
         """Pulls all waiting lookups. No later lookup gets their rows."""
@@ -169,15 +97,26 @@ class Reads:
                 method()
         self.sources.invalidate()
 
+    def late_error(self) -> InvalidArgument | None:
+        """Reads the verdicts that have arrived. A bad one has made outputs and
+        gradients NaN, and its error names the cause."""
+        with self.lock:
+            known = [x for x in self._verdicts if x.is_known()]
+            self._verdicts = [x for x in self._verdicts if x not in known]
+        return next(filter(None, map(Verdict.error, known)), None)
+
+    def _end_pass(self) -> None:
+        self._outputs.end_pass()
+
     def _resolve(self, calls: Sequence[Call]) -> None:
-        """Gives each call its rows, or an error that concerns it alone."""
         self.raise_deferred()
-        inputs.read_all(calls)
-        missing = [x for x in calls if not (x.lookups or x.error)]
+        if self._verdicts and (error := self.late_error()):
+            raise error
+        missing = [x for x in calls if not (x.batch or x.error)]
         if private.backward_pass_id() >= 0:
             missing = self._repeat(missing)
         self.sources.serve(missing)
-        while missing := [x for x in missing if not (x.lookups or x.error)]:
+        while missing := [x for x in missing if not (x.batch or x.error)]:
             try:
                 _pull(missing)
             except NotFound:
@@ -185,29 +124,33 @@ class Reads:
                     raise
                 for call in gone:
                     call.error = table_replaced(call.rows.name)
-        if used := {x.lookups for x in calls if x.has_graph and x.lookups}:
-            earlier = [x for x in self._recent if x() and x() not in used]
-            self._recent = [*earlier, *map(weakref.ref, used)]
+        if used := {x.batch for x in calls if x.has_graph and x.batch}:
+            self._note_use(used)
+
+    def _note_use(self, batches: set[TableBatch]) -> None:
+        earlier = [x for x in self._recent if x() and x() not in batches]
+        self._recent = [*earlier, *map(weakref.ref, batches)]
+        for batch in batches:
+            self.has_devices |= batch.device != transfer.CPU
+            while batch.verdicts:
+                self._verdicts.append(batch.verdicts.pop())
 
     def _repeat(self, calls: list[Call]) -> list[Call]:
         """Gives recomputed calls the rows of their forward pass, and returns
         the other calls."""
         for ref in self._recent[::-1]:
-            if calls and (lookups := ref()):
-                lookups.serve(calls)
-                calls = [x for x in calls if not x.lookups]
+            if calls and (batch := ref()):
+                batch.serve([x for x in calls if x.device == batch.device])
+                calls = [x for x in calls if not (x.batch or x.error)]
         return calls
 
 
 def _pull(calls: Sequence[Call]) -> None:
-    link = Link(calls[0].rows.cluster)
-    native = _core.Lookups(link.native, [x.arguments for x in calls])
-    lookups = Lookups(
-        native, distinct_tables([(x.rows, x.table) for x in calls])
-    )
-    link.pull([lookups.part()])
-    lookups.receive()
-    lookups.serve(calls)
+    batches = pooling.plan(calls)
+    Link(calls[0].rows.cluster).pull([x.part() for x in batches])
+    for batch, own in batches.items():
+        batch.receive()
+        batch.give(own)
 
 
 _reads: weakref.WeakKeyDictionary[Cluster, Reads] = weakref.WeakKeyDictionary()

@@ -14,8 +14,8 @@ import torch
 from torch import Tensor
 
 from paramo.torch import private
-from paramo.torch.step.calls import Call, refuse_batched, wait_for_rows
-from paramo.torch.step.device_pooling import DeviceGroup
+from paramo.torch.batch import pooling
+from paramo.torch.batch.call import Call, refuse_batched
 from paramo.torch.tensor import second_order, transfer
 
 
@@ -39,6 +39,7 @@ class SampleWeights:
         self, call: Call, values: Tensor, rows: Tensor, weights: Tensor
     ) -> Tensor:
         """Returns `values` as a function of `rows` and `weights`."""
+        call.learns_weights = True
         like = torch.empty(0, dtype=weights.dtype, device=weights.device)
         given = self, call, like, values
         late = _ToWeights.apply(weights, given)
@@ -56,16 +57,14 @@ class SampleWeights:
         if (task, call) not in self._results:
             handed = self._handed.pop(_group(call, like))
             with torch.no_grad(), transfer.between({x.stream for x in handed}):
-                wait_for_rows(calls := list(handed))
                 grads = list(handed.values())
-                found = DeviceGroup(calls).weight_gradients(grads, like)
-            keys = [(task, x) for x in handed]
-            self._results.update(zip(keys, found, strict=True))
+                found = pooling.weight_gradients(list(handed), grads, like)
+            self._results.update({(task, x): y for x, y in found.items()})
         return self._results.pop((task, call))
 
 
 def _group(call: Call, like: Tensor) -> Any:
-    return private.backward_pass_id(), call.kind, like.device, like.dtype
+    return private.backward_pass_id(), call.device, like.device, like.dtype
 
 
 def _guard(call: Call, grad: Tensor, *inputs: Tensor) -> Tensor:

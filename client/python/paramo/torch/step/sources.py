@@ -6,7 +6,7 @@ import threading
 from collections.abc import Sequence
 from typing import Protocol
 
-from paramo.torch.step.calls import Call
+from paramo.torch.batch.call import Call
 from paramo.torch.table.rows import Rows
 
 

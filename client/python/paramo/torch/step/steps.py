@@ -22,9 +22,9 @@ from paramo.errors import (
 from paramo.internal import Link, Membership
 from paramo.job import _loss_value
 from paramo.step_meter import Phase
+from paramo.torch.batch.table_batch import TableBatch
 from paramo.torch.messages import warn
 from paramo.torch.registry import registry
-from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.reads import reads
 from paramo.torch.step.sources import Source
@@ -51,7 +51,7 @@ class Lookahead(Source, Protocol):
 
     staleness: int
 
-    def plan(self, step: int) -> list[Lookups]: ...
+    def plan(self, step: int) -> list[TableBatch]: ...
 
 
 class Steps:
@@ -145,7 +145,7 @@ class Steps:
             pending.clock = member.job.step
             pending.token = member.token
         pulls = [*dense.parts] if dense else []
-        pulls += map(Lookups.part, pending.lookups)
+        pulls += map(TableBatch.part, pending.lookups)
         pending.meter = self._link.meter
         is_kept = pending.timeout is not None
         fault_point("run.step.pushing")

@@ -12,6 +12,7 @@ from torch import Tensor
 
 from paramo.cluster import Cluster
 from paramo.rules import Rule
+from paramo.torch import private
 from paramo.torch.messages import invalid, needs_distribute
 from paramo.torch.registry import registry
 from paramo.torch.step.listing import Binding, Listing
@@ -168,9 +169,16 @@ class TableSet:
 
     def gradients(self) -> dict[str, RowGradient]:
         """Also sums the gradients of the modules that share a table."""
-        groups = self.groups()
-        twins.Twins(self._optimizer, groups).merge()
-        return twins.gradients_by_name(groups)
+        self.find_twins().merge()
+        return twins.gradients_by_name(self.groups())
+
+    def find_twins(self) -> twins.Twins:
+        listing = self.listing()
+        if self._binding and self._binding.listing is listing:
+            return self._binding.push.twins
+        cluster = self._cluster
+        own = {x: y for x, y in listing.groups.items() if x.cluster is cluster}
+        return twins.Twins(self._optimizer, own)
 
     def all_gradients(self) -> list[RowGradient]:
         return [rows.gradient for rows in self.groups()]
@@ -180,6 +188,10 @@ class TableSet:
         """Follows `bind` in the same step."""
         assert self._binding is not None
         return self._binding.push
+
+    def forget_download(self) -> None:
+        if self._binding:
+            self._binding.push.forget_download()
 
     def has_unsent(self) -> bool:
         """Whether `close` would discard a gradient of an adopted table."""
@@ -258,6 +270,14 @@ def check_driven(tables: Iterable[Rows]) -> None:
                 f"table {rows.name} gets a gradient, but no open optimizer of "
                 "distribute holds its weight"
             )
+
+
+def merge_twins_after_pass(cluster: Cluster) -> None:
+    """Leaves one gradient for the modules that share a table, once the running
+    backward pass has ended."""
+    for pipeline in registry(cluster).pipelines:
+        if (found := pipeline.tables.find_twins()).members:
+            private.after_backward(found.merge)
 
 
 def check_connection(rows: Rows, cluster: Cluster) -> None:

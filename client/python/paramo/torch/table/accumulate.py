@@ -2,100 +2,84 @@
 
 from __future__ import annotations
 
-import collections
+import threading
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Any
 
 import torch
 from torch import Tensor
 
-from paramo.torch.table.group_gradient import (
-    GroupGradient,
-    PlannedKeys,
-    Share,
-    by_group,
-)
+from paramo.torch.table.group_gradient import GroupGradient, by_group
 from paramo.torch.tensor import foreach, transfer
-from paramo.torch.tensor.sparse_rows import SparseRows, check_rests
+from paramo.torch.tensor.sparse_rows import MemberRows, SparseRows, check_rests
 
 Sparse = tuple[Tensor, Tensor]  # distinct keys [n] and rows [n, dim]
+# A `TableWeight`, with distinct keys and their rows.
+Term = tuple[Any, Tensor, Tensor]
 
-
-class Weight(Protocol):
-    """Holds a gradient, as `TableWeight` does."""
-
-    share: Share | None
-    sent_share: Share | None
-    held: SparseRows | None
-    shown: Tensor | None
-    planned: PlannedKeys | None
-
-    def unsent_gradient(self) -> SparseRows | None: ...
-
-    def replace_gradient(self, keys: Tensor, rows: Tensor) -> None: ...
+# The backward pass of a reentrant checkpoint runs on another thread.
+_lock = threading.RLock()
 
 
 def add_groups(groups: Sequence[tuple[Sequence[Any], GroupGradient]]) -> None:
     """Adds each member of each group to the gradient of its weight."""
-    terms: list[tuple[Weight, Tensor, Tensor]] = []
-    for weights, group in groups:
-        for own, layer in _layers(weights, group):
-            terms += _add_shares(own, layer)
-    if terms:
-        add(terms)
+    terms: list[Term] = []
+    with _lock:
+        for weights, group in groups:
+            if len(set(map(id, weights))) == len(weights):
+                terms += _add_members(weights, group)
+            else:  # a module has read two tables in this pass
+                terms += [_term(x, group, i) for i, x in enumerate(weights)]
+        if terms:
+            add(terms)
 
 
-def _layers(
-    weights: Sequence[Any], group: GroupGradient
-) -> list[tuple[Sequence[Any], GroupGradient]]:
-    """Splits a group in which a weight has several members."""
-    if len(set(map(id, weights))) == len(weights):
-        return [(weights, group)]
-    counts: collections.Counter[int] = collections.Counter()
-    layers: dict[int, list[int]] = {}
-    for index, weight in enumerate(weights):
-        counts[id(weight)] += 1
-        layers.setdefault(counts[id(weight)], []).append(index)
-    return [([weights[i] for i in x], group.select(x)) for x in layers.values()]
+def is_member(held: SparseRows) -> bool:
+    """Whether its part of a group is all that there is to the gradient. Call
+    `check_rests` first."""
+    is_whole = held.rest is None or not held.has_rest
+    return held.group is not None and is_whole and not held.was_zeroed
 
 
-def _add_shares(
-    weights: Sequence[Any], group: GroupGradient
-) -> list[tuple[Weight, Tensor, Tensor]]:
+def _term(weight: Any, group: GroupGradient, index: int) -> Term:
+    return weight, group.keys(index), group.member(index)
+
+
+def _add_members(weights: Sequence[Any], group: GroupGradient) -> list[Term]:
     """Returns the terms for the weights whose gradients are in no group."""
-    terms = []
-    shares: dict[int, Share | None] = {}
+    earlier: list[Any] = [
+        None if x.held is None else x.unsent_gradient() for x in weights
+    ]
+    terms: list[Term] = []
+    apart = set()
+    if any(earlier):
+        check_rests(filter(None, earlier))
+        for index, held in enumerate(earlier):
+            if held and not (
+                is_member(held)
+                and held.group.tables[held.index] is group.tables[index]
+            ):
+                terms.append(_term(weights[index], group, index))
+                apart.add(index)
+                earlier[index] = None
+        for before, partners in by_group(earlier).items():
+            members = [earlier[i].index for i in partners]
+            group = group.plus(before.select(members), partners)
     for index, weight in enumerate(weights):
-        if weight.sent_share:
-            weight.graph_inputs = ()
-        share = weight.share
-        weight.sent_share = None
-        if (
-            weight.held is not None
-            or weight.shown is not None
-            or (share and share[0].tables[share[1]] is not group.tables[index])
-        ):
-            weight.unsent_gradient()  # leaves its group
-            weight.planned, rows = group.member(index, weight.device)
-            terms.append((weight, weight.planned.keys, rows))
-        else:
-            shares[index] = share
-    indices = list(shares)
-    found = list(shares.values())
-    for earlier, positions in by_group(found).items():
-        members = [x[1] for i in positions if (x := found[i])]
-        partners = [indices[i] for i in positions]
-        group = group.plus(earlier.select(members), partners)
-    for index in shares:
-        weights[index].share = group, index
+        if index not in apart:
+            member = MemberRows(weight.source.count, group, index)
+            if weight.shown is None:
+                weight.held = member
+            else:
+                weight.replace_gradient(member)
     return terms
 
 
-def add(terms: Sequence[tuple[Weight, Tensor, Tensor]]) -> None:
+def add(terms: Sequence[Term]) -> None:
     """Adds each term's rows to its weight's gradient at its distinct keys."""
     weights: list[Any] = [weight for weight, _, _ in terms]
     placed = place([rows for _, _, rows in terms], weights)
-    parts: dict[Weight, list[Sparse]] = {}
+    parts: dict[Any, list[Sparse]] = {}
     for (weight, keys, _), rows in zip(terms, placed, strict=True):
         parts.setdefault(weight, []).append((keys, rows))
     held = {x: own for x in parts if (own := x.unsent_gradient()) is not None}
@@ -106,7 +90,7 @@ def add(terms: Sequence[tuple[Weight, Tensor, Tensor]]) -> None:
         if is_kept:
             parts[weight].insert(0, own.nonzero())
     for weight, total in zip(parts, sums(list(parts.values())), strict=True):
-        weight.replace_gradient(*total)
+        weight.replace_gradient(SparseRows(weight.source.count, *total))
 
 
 def place(tensors: Sequence[Tensor], targets: Sequence[Tensor]) -> list[Tensor]:

@@ -12,7 +12,7 @@ from paramo.torch.table.accumulate import Sparse as Sparse
 from paramo.torch.table.group_gradient import GroupGradient, by_group
 from paramo.torch.table.weight import TableSource, TableWeight
 from paramo.torch.tensor import foreach, transfer
-from paramo.torch.tensor.sparse_rows import check_rests
+from paramo.torch.tensor.sparse_rows import SparseRows, check_rests
 
 
 class RowGradient:
@@ -39,20 +39,10 @@ class RowGradient:
         if value is None:
             self.handle.clear_gradient()
         else:
-            self.handle.gradient()  # drops what autograd has left
-            self.handle.replace_gradient(
-                value[0], value[1].to(self.handle.device)
-            )
-
-    def modified(self) -> bool:
-        """Returns whether the gradient was changed after the backward pass."""
-        held = self.handle.gradient()
-        return (
-            held is not None
-            and not held.is_sent
-            and held.changed
-            and bool(held.values.any())
-        )
+            weight = self.handle
+            weight.update_held()  # drops what autograd has left
+            keys, rows = value[0], value[1].to(weight.device)
+            weight.replace_gradient(SparseRows(weight.source.count, keys, rows))
 
 
 class Collected(NamedTuple):
@@ -69,16 +59,25 @@ class Collected(NamedTuple):
 
 def collect(gradients: Sequence[RowGradient]) -> Collected:
     """Waits at most once for a device."""
+    held = _update_held(gradients)
+    members: list[Any] = [x and (None if x.is_sent else x) for x in held]
     singles: dict[int, Sparse] = {}
-    if positions := _outside_groups(gradients):
-        found = get_all([gradients[i] for i in positions])
-        singles = {i: x for i, x in zip(positions, found, strict=True) if x}
-    shares: list[Any] = [x.handle.share for x in gradients]
+    if doubtful := [
+        i
+        for i, x in enumerate(members)
+        if x and (x.group is None or x.rest is not None or x.was_zeroed)
+    ]:
+        check_rests(members[i] for i in doubtful)
+        for i in doubtful:
+            if not accumulate.is_member(members[i]):
+                members[i] = None
+                if found := gradients[i].get():
+                    singles[i] = found
     groups = []
-    for whole, own in by_group(shares).items():
-        group = whole.select([shares[i][1] for i in own])
+    for whole, own in by_group(members).items():
+        group = whole.select([members[i].index for i in own])
         for index, i in enumerate(own if group is not whole else ()):
-            gradients[i].handle.share = group, index
+            members[i].group, members[i].index = group, index
         groups.append((group, own))
     return Collected(groups, singles)
 
@@ -92,7 +91,7 @@ def flat(gradients: Sequence[RowGradient]) -> list[Tensor]:
 def scale(gradients: Sequence[RowGradient], factor: float) -> None:
     groups, singles = collect(gradients)
     for group, _ in groups:
-        group.values = group.values * factor
+        group.replace(group.values * factor)
     scaled = foreach.clone([rows for _, rows in singles.values()])
     foreach.scale(scaled, factor)
     for (i, (keys, _)), rows in zip(singles.items(), scaled, strict=True):
@@ -100,47 +99,35 @@ def scale(gradients: Sequence[RowGradient], factor: float) -> None:
 
 
 def any_modified(gradients: Sequence[RowGradient]) -> bool:
-    return any(gradients[i].modified() for i in _outside_groups(gradients))
+    """Returns whether a gradient was changed after the backward pass."""
+    held = [x for x in _update_held(gradients) if x and x.changed]
+    return any(not x.is_sent and x.values.any() for x in held)
 
 
-def _outside_groups(gradients: Sequence[RowGradient]) -> list[int]:
-    """Returns the positions of those that the program has read or set, or that
-    autograd has given a gradient."""
+def _update_held(gradients: Sequence[RowGradient]) -> list[SparseRows | None]:
+    """Makes a call only for a weight whose `grad` the program has read or set,
+    or that autograd has given a gradient."""
     weights = [x.handle for x in gradients]
-    dense = list(map(private.PlainTensor.grad.__get__, weights))
+    dense = map(private.PlainTensor.grad.__get__, weights)
     return [
-        i
-        for i, x in enumerate(weights)
-        if x.held is not None or x.shown is not None or dense[i] is not None
+        x.held if x.shown is None and grad is None else x.update_held()
+        for x, grad in zip(weights, dense, strict=True)
     ]
 
 
 def get_all(gradients: Sequence[RowGradient]) -> list[Sparse | None]:
-    """Calls `get` on each, with at most one wait for a device. They leave their
-    groups, so `collect` is cheaper."""
+    """Calls `get` on each, with at most one wait for a device. `collect` is
+    cheaper, because it makes no tensor for each table."""
     check_rests(x.handle.held for x in gradients if x.handle.held is not None)
     return [x.get() for x in gradients]
 
 
-def on_host(gradients: Sequence[RowGradient]) -> list[Sparse | None]:
-    """Downloads the result of `get_all` in one copy."""
-    found = get_all(gradients)
-    rows = iter(transfer.download_all([x[1] for x in found if x]))
-    return [(x[0], next(rows)) if x else None for x in found]
-
-
-def all_finite(tensors: Sequence[Tensor]) -> bool:
-    """Waits once for a device."""
-    return all(
-        tensors[i].isfinite().all() for i in foreach.may_be_infinite(tensors)
-    )
-
-
 def by_name(tables: Mapping[str, RowGradient]) -> dict[str, Sparse | None]:
     """Returns host tensors with memory of their own, to send to peers."""
-    found = on_host(list(tables.values()))
+    found = get_all(list(tables.values()))
+    rows = iter(transfer.download_all([x[1] for x in found if x]))
     return {
-        name: (x[0], x[1].clone()) if x else _without_rows(own)
+        name: (x[0], next(rows).clone()) if x else _without_rows(own)
         for (name, own), x in zip(tables.items(), found, strict=True)
     }
 

@@ -3,32 +3,25 @@
 from __future__ import annotations
 
 import functools
+import itertools
 from collections.abc import Sequence
-from typing import Any, NamedTuple
 
 import numpy as np
+import numpy.typing as npt
 import torch
 from torch import Tensor
 
 from paramo import _core
 from paramo.table import Table
 from paramo.torch.tensor import transfer
-
-
-class PlannedKeys(NamedTuple):
-    """The distinct keys of one table, with the plans that route them."""
-
-    keys: Tensor
-    table: Table
-    plans: _core.KeyPlans
-    member: int
+from paramo.torch.tensor.row_storage import RowStorage
 
 
 class GroupGradient:
-    """Holds a group's gradients from the backward pass until the push.
+    """Holds a batch's sums from the backward pass until the push.
 
-    A step pushes the whole matrix as one part. A table gets tensors of its own
-    only if the program reads the table's `grad`.
+    Each table's `grad` is a view of the matrix, and a step pushes the whole
+    matrix by the plans of the lookups.
 
     Attributes:
         plans: the distinct keys of each member.
@@ -36,45 +29,64 @@ class GroupGradient:
         values: float32 [keys of all members, dim].
     """
 
+    _members: Sequence[Tensor] | None = None
+    _is_lent = False
+    _is_placed = False  # a `grad` relies on the device
+
     def __init__(
         self, plans: _core.KeyPlans, tables: list[Table], values: Tensor
     ) -> None:
         self.plans = plans
         self.tables = tables
         self.values = values
-        self._is_lent = False
 
     @functools.cached_property
     def bounds(self) -> list[int]:
         """The first row of each member, and then the number of rows."""
         return self.plans.bounds()
 
-    def member(
-        self, index: int, device: torch.device
-    ) -> tuple[PlannedKeys, Tensor]:
-        """Returns one member's keys, and a view of that member's rows.
+    @functools.cached_property
+    def highest(self) -> list[int]:
+        """The highest unsigned key of each member."""
+        return self.plans.highest()
 
-        The whole matrix moves to `device`, because the caller usually wants the
-        other members there too.
-        """
+    def keys(self, index: int) -> Tensor:
         with torch.inference_mode(False):
-            self.values = _moved(self.values, device)
-            if self._is_lent:
-                self.values = self.values.clone()
-                self._is_lent = False
             keys = np.frombuffer(self.plans.keys(index), np.int64)
-            planned = PlannedKeys(
-                torch.from_numpy(keys), self.tables[index], self.plans, index
-            )
-            start, end = self.bounds[index : index + 2]
-            return planned, self.values[start:end]
+            return torch.from_numpy(keys)
 
-    def lend(self, host: Tensor) -> Any:
+    def member(self, index: int) -> Tensor:
+        """Returns a view of one member's rows, which the caller may change."""
+        if self._members is None:
+            with torch.inference_mode(False):
+                if self._is_lent:
+                    self.replace(self.values.clone())
+                sizes = [b - a for a, b in itertools.pairwise(self.bounds)]
+                self._members = self.values.split_with_sizes(sizes)
+        return self._members[index]
+
+    def replace(self, values: Tensor) -> None:
+        self.values = values
+        self._members = None
+        self._is_lent = False
+
+    def move(self, device: torch.device) -> bool:
+        """Moves the whole matrix at the first call, because the other members
+        are usually wanted there too. Returns whether it is on `device`."""
+        if not self._is_placed and self.values.device != device:
+            with torch.inference_mode(False):
+                self.replace(_moved(self.values, device))
+        self._is_placed = True
+        return self.values.device == device
+
+    def lend(self, host: Tensor) -> npt.NDArray[np.float32]:
         """Returns `host` as a read-only array whose contents never change.
 
         `host` is either `values` or a download of `values`.
         """
-        self._is_lent = host is self.values
+        if host is self.values:
+            self._is_lent = True
+            self._members = None
         array = host.numpy()
         array.flags.writeable = False
         return array
@@ -91,11 +103,13 @@ class GroupGradient:
                 runs[-1][1] = bounds[index + 1]
             else:
                 runs.append(bounds[index : index + 2])
-        return GroupGradient(
+        chosen = GroupGradient(
             self.plans.select(indices),
             [self.tables[index] for index in indices],
             torch.cat([self.values[start:end] for start, end in runs]),
         )
+        chosen._is_placed = self._is_placed
+        return chosen
 
     def plus(
         self, earlier: GroupGradient, partners: list[int]
@@ -114,17 +128,16 @@ class GroupGradient:
         return GroupGradient(plans, self.tables, total)
 
 
-# A group, and the index of one table's member in that group.
-Share = tuple[GroupGradient, int]
-
-
-def by_group(shares: Sequence[Share | None]) -> dict[GroupGradient, list[int]]:
-    """Maps each group to its positions in `shares`, in the order of the group's
-    members."""
-    found: dict[GroupGradient, dict[int, int]] = {x[0]: {} for x in shares if x}
-    for position, share in enumerate(shares):
-        if share:
-            found[share[0]][share[1]] = position
+def by_group(
+    members: Sequence[RowStorage | None],
+) -> dict[GroupGradient, list[int]]:
+    """Maps each group to its positions in `members`, in the group's order."""
+    found: dict[GroupGradient, dict[int, int]] = {
+        x.group: {} for x in members if x
+    }
+    for position, member in enumerate(members):
+        if member:
+            found[member.group][member.index] = position
     return {x: [own[i] for i in sorted(own)] for x, own in found.items()}
 
 

@@ -85,6 +85,7 @@ class Rows:
     Attributes:
         number, ref: identify it without keeping it alive.
         table: None until the table is created or opened.
+        ids_device: that of its last lookup, for which `prefetch` plans.
         winner: None resumes the cluster's rows with a warning.
         owner: returns what pushes the gradient, if that is known.
         role: its part in the model whose run last drove it.
@@ -117,12 +118,14 @@ class Rows:
         self._writes = WeightWrites(self.write_check)
         self.number = next(_numbers)
         self.ref = weakref.ref(self)
+        self.ids_device = torch.device("cpu")
         self._back(Staged())
         self.owner: Callable[[], Any] = lambda: None
         self.role = Role(cluster)
         self.store: str | None = None
         self.loaded_origin: Origin | None = None  # of the last checkpoint
         self.last_snapshot: tuple[str, int, Part] | None = None
+        self.may_have_twin = True  # until a step has looked; see twins.py
         self.is_closed = False  # converted, and its optimizer is closed
         self.is_preloaded = False  # only a load makes it replace the table
         self.is_loading = False  # the program is loading a checkpoint
@@ -255,6 +258,7 @@ class Rows:
         self._back(Served(reader))
         self.target.name = table.name
         self.local.clear()
+        self.may_have_twin = True  # until a step has looked; see twins.py
         self.is_closed = False
 
     def check_writable(self) -> None:
@@ -366,6 +370,7 @@ class Rows:
     ) -> dict[str, Any] | None:
         """Prepares it for an optimizer. Returns the moments to upload."""
         self.check_writable()
+        self.may_have_twin = True  # until a step has looked; see twins.py
         self.is_closed = False
         self.pusher.note_first_rate(optimizer, group)
         if self.table is not None or self.pusher.has_own_rule:

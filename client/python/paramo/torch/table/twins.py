@@ -1,6 +1,7 @@
 """Sums the gradients of *twins*: modules that share one table by its name.
 
 The servers apply each part of a push as a step of its own, except under BSP.
+Clipping must also see one gradient, as with a tied weight.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from torch.optim import Optimizer
 
 from paramo.torch.table import accumulate, translate
 from paramo.torch.table.gradient import RowGradient
+from paramo.torch.table.group_gradient import GroupGradient
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.translate import Group
 
@@ -25,18 +27,20 @@ class Twins:
         self._optimizer = optimizer
         self._groups = tables
         self._twins = [x for x in _by_name(tables).values() if len(x) > 1]
+        self.members = {rows for twins in self._twins for rows in twins}
 
     def merge(self) -> list[Rows]:
         """Moves each gradient to the first twin that has the same rate and
-        options, and returns the twins that have lost their gradients."""
-        emptied = []
+        options. Returns the other twins of each first one with a gradient."""
+        others = []
         for twins in self._twins:
             settings = list(map(self._settings, twins))
             for rows, own in zip(twins, settings, strict=True):
-                first = twins[settings.index(own)]
-                if first is not rows and _move(rows.gradient, first.gradient):
-                    emptied.append(rows)
-        return emptied
+                if (first := twins[settings.index(own)]) is not rows:
+                    _move(rows, first)
+                    held = first.gradient.handle.held
+                    others += [rows] * bool(held and not held.is_sent)
+        return others
 
     def _settings(self, rows: Rows) -> list[Any]:
         group = self._groups[rows]
@@ -63,13 +67,21 @@ def _by_name(tables: Iterable[Rows]) -> dict[str, list[Rows]]:
     return found
 
 
-def _move(source: RowGradient, target: RowGradient) -> bool:
-    """Returns whether there was a gradient, even one without rows."""
-    held = source.handle.gradient()
+def _move(source: Rows, target: Rows) -> None:
+    """Also moves a gradient without rows."""
+    held = source.gradient.handle.update_held()
     if held is None or held.is_sent:
-        return False
-    own = source.get() or (held.keys[:0], held.values[:0])
-    target.handle.gradient()  # takes what autograd has left
-    accumulate.add([(target.handle, *own)])
-    source.handle.clear_gradient()
-    return True
+        return
+    weight = target.gradient.handle
+    weight.update_held()  # takes what autograd has left
+    if held.rest is None and accumulate.is_member(held):
+        table = target.source()
+        plans = held.group.plans.reassign(
+            held.index, table._core, target.number
+        )
+        group = GroupGradient(plans, [table], held.values)
+        accumulate.add_groups([([weight], group)])
+    else:
+        own = source.gradient.get() or (held.keys[:0], held.values[:0])
+        accumulate.add([(weight, *own)])
+    source.gradient.handle.clear_gradient()

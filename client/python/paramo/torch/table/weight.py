@@ -12,7 +12,6 @@ from torch import Tensor, nn
 from paramo.torch import private
 from paramo.torch.messages import invalid
 from paramo.torch.table import accumulate
-from paramo.torch.table.group_gradient import PlannedKeys, Share
 from paramo.torch.tensor import second_order
 from paramo.torch.tensor.sparse_rows import SparseRows
 from paramo.torch.tensor.virtual import Source, Virtual
@@ -37,15 +36,12 @@ def _row_ids(index: Any) -> Tensor | None:
 class TableWeight(Virtual, nn.Parameter):
     """Represents a table. Its `grad` stores only the rows that were used.
 
-    A backward pass leaves only a `share` of its group's gradient. That becomes
-    `held` when the program reads or sets `grad`.
+    `held` is the one stored gradient, and `grad` is a view of it. A backward
+    pass leaves it as a member of its batch's matrix.
     """
 
     source: TableSource
-    share: Share | None = None
-    sent_share: Share | None = None  # a step has applied it
     held: SparseRows | None = None
-    planned: PlannedKeys | None = None  # the routing that a push may reuse
     # The object that `grad` returns, once the program has read or assigned it.
     shown: Tensor | None = None
     # What `grad` depends on under `create_graph`, while there is no `shown`.
@@ -70,9 +66,6 @@ class TableWeight(Virtual, nn.Parameter):
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def grad(self, value: Tensor | None) -> None:
         private.PlainTensor.grad.__set__(self, None)
-        if value is None:
-            self.share = self.sent_share = None
-        self._leave_group()
         source = getattr(value, "source", None)
         is_same = False
         if value is None or isinstance(source, SparseRows):
@@ -140,7 +133,7 @@ class TableWeight(Virtual, nn.Parameter):
 
     def clear_gradient(self) -> None:
         private.PlainTensor.grad.__set__(self, None)
-        self.held = self.shown = self.share = self.sent_share = None
+        self.held = self.shown = None
         self.graph_inputs = ()
 
     def expect_graph(self, inputs: Sequence[Tensor]) -> None:
@@ -148,7 +141,7 @@ class TableWeight(Virtual, nn.Parameter):
 
         As in PyTorch, that sum leaves a `grad` that the program has kept alone.
         """
-        if self.share is None and self.unsent_gradient() is None:
+        if self.unsent_gradient() is None:
             self.graph_inputs = ()
         self._drop_shown()
         self.graph_inputs = *self.graph_inputs, *inputs
@@ -160,13 +153,16 @@ class TableWeight(Virtual, nn.Parameter):
 
     def mark_sent(self) -> None:
         """Keeps `grad` readable, but excludes it from later steps."""
-        if self.share:
-            self.sent_share = self.share
-            self.share = None
-        elif self.held is not None:
+        if self.held is not None:
             self.held.is_sent = True
 
     def gradient(self) -> SparseRows | None:
+        """Returns the result of `update_held`, on the weight's device."""
+        if (held := self.update_held()) is not None and self.shown is None:
+            held.move(self.device)
+        return held
+
+    def update_held(self) -> SparseRows | None:
         """Includes the gradient that operators on the weight have left."""
         if (dense := private.PlainTensor.grad.__get__(self)) is not None:
             private.PlainTensor.grad.__set__(self, None)
@@ -187,22 +183,23 @@ class TableWeight(Virtual, nn.Parameter):
             self.graph_inputs = ()
         return self.held
 
-    def replace_gradient(self, keys: Tensor, rows: Tensor) -> None:
+    def replace_gradient(self, new: SparseRows) -> None:
         """Sets the gradient, in the tensor that the program may have kept."""
         self._follow_shown()
         held = self.held
         shown = self.shown
         count = self.source.count
-        self.held = SparseRows(count, keys, rows)
+        self.held = new
         if held is None or shown is None:
             return
-        if not count or ((keys < 0) | (keys >= count)).any():
+        if not (count and new.has_keys_below(count)):
             self._drop_shown()  # its shape depends on the keys
         elif not isinstance(shown, Virtual):
-            shown.data.zero_()[keys] = rows.to(shown)
+            shown.data.zero_()[new.keys] = new.values.to(shown)
         elif held.is_exact:
-            held.values = rows.to(shown.dtype)
-            held.keys = keys
+            new.move(shown.device)
+            new.values = new.values.to(shown.dtype)
+            held.take_storage(new)
             held.rest = None
             held.changed = held.was_zeroed = held.is_sent = False
             self.held = held
@@ -211,7 +208,6 @@ class TableWeight(Virtual, nn.Parameter):
 
     def _follow_shown(self) -> None:
         """Takes what the program has done to the tensor in `grad`."""
-        self._leave_group()
         held = self.held
         shown = self.shown
         if isinstance(shown, Virtual):
@@ -219,13 +215,6 @@ class TableWeight(Virtual, nn.Parameter):
         elif shown is not None and held is not None and not held.is_sent:
             self.held = self._from_dense(shown.detach())
             self.held.changed = held.changed
-
-    def _leave_group(self) -> None:
-        if share := self.share or self.sent_share:
-            self.planned, rows = share[0].member(share[1], self.device)
-            self.held = SparseRows(self.source.count, self.planned.keys, rows)
-            self.held.is_sent = self.share is None
-            self.share = self.sent_share = None
 
     def for_autograd(self, keys: Tensor, rows: Tensor) -> Tensor | None:
         """Returns a lookup's gradient as a tensor, or None for hashed keys."""

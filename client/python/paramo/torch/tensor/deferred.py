@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable, Sequence
-from typing import Any, cast
+from collections.abc import Sequence
+from typing import Any, Protocol, cast
 
 import torch
 from torch import Tensor
@@ -29,6 +29,12 @@ _JOINS = {_aten.cat.default, _aten.stack.default}
 _JOINED_KINDS = {(True, torch.float32, torch.strided)}
 
 
+class Wait(Protocol):
+    def __call__(self) -> Wait | None:
+        """Makes the values readable on the current stream. Returns what the
+        next reader must call, who may use another stream."""
+
+
 class Joinable:
     """A `wait` that can also write its values straight into a concatenation.
 
@@ -40,7 +46,7 @@ class Joinable:
     buffer: Any
     width: int | None = None
 
-    def __call__(self) -> None:
+    def __call__(self) -> Wait | None:
         raise NotImplementedError
 
     def write_all(
@@ -60,7 +66,7 @@ class Deferred(Tensor):
     """
 
     __torch_function__: Any = private.no_torch_function
-    _wait: Callable[[], None] | None = None
+    _wait: Wait | None = None
     _alias: Tensor | None = None  # the compiler needs one identity
     _is_traced = False  # `_alias` is the compiler's tensor, and has no values
     _was_result = False  # see `_is_result`
@@ -68,7 +74,7 @@ class Deferred(Tensor):
     _retained_grad: Tensor | None = None
 
     @staticmethod
-    def over(buffer: Tensor, wait: Callable[[], None] | None) -> Deferred:
+    def over(buffer: Tensor, wait: Wait | None) -> Deferred:
         """Shares the memory of `buffer`, which `wait` fills."""
         tensor: Deferred = private.make_subclass(Deferred, buffer)
         tensor._wait = wait
@@ -101,8 +107,9 @@ class Deferred(Tensor):
             result = func(*args, **(kwargs or {}))
         if wait is None and not _tracks_base(func, args):
             return result
+        wait = getattr(args[0], "_wait", None)
         if isinstance(result, list):
-            return [Deferred.over(x, None) for x in result]
+            return [Deferred.over(x, wait) for x in result]
         return Deferred.over(result, wait)
 
     def __tensor_flatten__(self) -> Any:
@@ -150,7 +157,7 @@ class Deferred(Tensor):
     def detach(self) -> Tensor:
         """Keeps the class, as `nn.Parameter` requires of a subclass."""
         plain = Tensor.detach(self)
-        return plain if self._is_traced else Deferred.over(plain, None)
+        return plain if self._is_traced else Deferred.over(plain, self._wait)
 
     def register_hook(self, hook: Any) -> Any:
         """The outputs of a group share a node, which would call the hooks of
@@ -351,9 +358,8 @@ def wait_for(values: Any) -> bool:
     for value in values:
         if isinstance(value, Deferred):
             is_traced |= value._is_traced
-            if value._wait is not None:
-                value._wait()
-                value._wait = None
+            if (wait := value._wait) is not None:
+                value._wait = wait()
         elif isinstance(value, (list, tuple)):
             is_traced |= wait_for(value)
     return is_traced

@@ -22,7 +22,7 @@ def record(device: torch.device, is_timed: bool = False) -> Any:
     stream = transfer.current_stream(device)
     if stream is None or not hasattr(backend, "Event"):
         return None
-    if getattr(backend, "is_current_stream_capturing", bool)():
+    if transfer.is_capturing(device):
         return None
     event = backend.Event(enable_timing=is_timed)
     event.record(stream)

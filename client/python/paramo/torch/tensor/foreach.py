@@ -61,18 +61,23 @@ def scale(tensors: Sequence[Tensor], factor: float) -> None:
     apply(lambda own: private.foreach_mul(own, factor), tensors)
 
 
-def read_norms(tensors: Sequence[Tensor], order: float) -> list[float]:
-    """Returns the norm of each tensor, after one wait for a device.
+def norms(tensors: Sequence[Tensor], order: float) -> list[Tensor]:
+    """Takes tensors that are not empty. Sums have at least 32 bits."""
 
-    The norm of an empty tensor is 0. Sums have at least 32 bits.
-    """
-
-    def norms(own: list[Tensor]) -> Any:
+    def of_one_kind(own: list[Tensor]) -> Any:
         dtype = torch.float32 if own[0].itemsize < 4 else None
         return private.foreach_norm(own, order, dtype=dtype)
 
-    filled = [x.detach() for x in tensors if x.numel()]
-    found = map(float, transfer.download_all(apply(norms, filled)))
+    return apply(of_one_kind, [x.detach() for x in tensors])
+
+
+def read_norms(tensors: Sequence[Tensor], order: float) -> list[float]:
+    """Returns the norm of each tensor, after one wait for a device.
+
+    The norm of an empty tensor is 0.
+    """
+    filled = [x for x in tensors if x.numel()]
+    found = map(float, transfer.download_all(norms(filled, order)))
     return [next(found) if x.numel() else 0.0 for x in tensors]
 
 
@@ -86,3 +91,8 @@ def may_be_infinite(tensors: Sequence[Tensor]) -> list[int]:
     else:
         sums = read_norms(tensors, 2)
     return [i for i, total in enumerate(sums) if not total < math.inf]
+
+
+def all_finite(tensors: Sequence[Tensor]) -> bool:
+    """Waits once for a device."""
+    return all(tensors[i].isfinite().all() for i in may_be_infinite(tensors))

@@ -14,6 +14,7 @@ from torch import Tensor
 
 from paramo.torch.messages import invalid, warn
 from paramo.torch.tensor import transfer
+from paramo.torch.tensor.row_storage import RowStorage
 from paramo.torch.tensor.virtual import (
     Source,
     Virtual,
@@ -43,16 +44,18 @@ _CONSTANTS = {
 }
 
 
-class SparseRows(Source):
+class SparseRows(RowStorage, Source):
     """Attributes:
-    keys: [n] distinct int64, on the CPU.
-    values: [n, dim].
     rest: [1, dim], the value of every other row; None stands for zeros.
     has_rest: `nonzero` includes the rest; None until that is checked.
     changed: an operator has written to it.
     was_zeroed: `zero_` has run on it, which leaves a sparse tensor no keys.
     is_sent: it is a gradient that a step has applied.
     """
+
+    rest: Tensor | None = None
+    has_rest: bool | None = None
+    changed = was_zeroed = is_sent = False
 
     def __init__(
         self,
@@ -62,24 +65,17 @@ class SparseRows(Source):
         rest: Tensor | None = None,
     ) -> None:
         self.count = count
-        self.keys = keys
-        self.values = values
+        self._keys = keys
+        self._values = values
         self.rest = rest
-        self.changed = self.was_zeroed = self.is_sent = False
-        self.has_rest: bool | None = None
 
     def tensor(self, view: Tensor | None = None) -> Virtual:
         """Has the table's shape, or one row per key if keys lie outside it."""
-        keys = self.keys
+        values = self.values
         count = self.count or 0
-        self.is_exact = bool(count and ((keys >= 0) & (keys < count)).all())
-        self.shape = (
-            count if self.is_exact else len(keys),
-            self.values.shape[1],
-        )
-        made: Virtual = Virtual.of(
-            self, self.values.dtype, self.values.device, view
-        )
+        self.is_exact = bool(count) and self.has_keys_below(count)
+        self.shape = count if self.is_exact else len(values), values.shape[1]
+        made: Virtual = Virtual.of(self, values.dtype, values.device, view)
         return made
 
     def constant(self) -> Tensor | None:
@@ -302,6 +298,15 @@ class SparseRows(Source):
         self.keys = keys
 
 
+class MemberRows(SparseRows):
+    """Begins as a view of one member of a group."""
+
+    def __init__(self, count: int | None, group: Any, index: int) -> None:
+        self.count = count
+        self.group = group
+        self.index = index
+
+
 def check_rests(sources: Iterable[SparseRows]) -> None:
     """Sets `has_rest`, with at most one wait for a device."""
     # A rest that is not finite comes from a factor that `values` got too.
@@ -378,4 +383,4 @@ def _unscaled(tensor: Tensor) -> Tensor:
     source = getattr(tensor, "source", None)
     if not isinstance(source, SparseRows):
         return tensor
-    return source.nonzero()[1]
+    return source.values if source.rest is None else source.nonzero()[1]

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import gc
 import operator
+import os
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -36,22 +38,66 @@ def host_buffer(
         return torch.empty(size, dtype=dtype, device=CPU, pin_memory=True)
 
 
-def upload(host: Tensor, device: torch.device) -> Tensor:
-    """Returns `host` on `device`, ready for this thread's current stream.
+def staged(floats: Any, device: torch.device) -> Tensor:
+    """Returns a flat float32 array as a `host_buffer`, by a copy if needed."""
+    if device == CPU:
+        return torch.from_numpy(floats)
+    host = host_buffer(len(floats), torch.float32, device)
+    host.numpy()[:] = floats
+    return host
+
+
+class Ready:
+    """Marks the work that is queued on the device's current stream. A call
+    makes the stream that is then current wait for that work."""
+
+    def __init__(self, device: torch.device) -> None:
+        self._device = device
+        stream = current_stream(device)
+        self._event = stream.record_event()
+        self._ordered = {stream}
+
+    def __call__(self) -> Ready:
+        stream = current_stream(self._device)
+        # A capture cannot wait for an earlier event, and follows a full wait.
+        if stream not in self._ordered and not is_capturing(self._device):
+            stream.wait_event(self._event)
+            self._ordered.add(stream)
+        return self
+
+
+def start_upload(
+    host: Tensor, device: torch.device
+) -> tuple[Tensor, Ready | None]:
+    """Copies on a side stream. A stream must call the `Ready`, and
+    `use_on_current_stream`, before it uses the result.
 
     The copy of a contiguous part of a `host_buffer` overlaps with the device's
     earlier work and does not block. The caller may then read or drop `host`,
     but must not write to it.
     """
-    if (backend := _backend(device)) is None or not host.is_cpu:
-        return host.to(device)
-    current = backend.current_stream(device)
+    if _backend(device) is None or not host.is_cpu:
+        return host.to(device), None
     # Memory of the current stream's pool may still be used by queued kernels,
     # so the result is allocated on the side stream.
-    with side_stream(current.device, "upload") as side:
-        result = host.to(device, non_blocking=True)
-    current.wait_stream(side)
-    result.record_stream(current)
+    with side_stream(current_stream(device).device, "upload"):
+        return host.to(device, non_blocking=True), Ready(device)
+
+
+def use_on_current_stream(tensors: Sequence[Tensor]) -> None:
+    """Keeps the allocator from reusing their memory before that stream's work
+    has ended. They are on one device."""
+    if tensors and (stream := current_stream(tensors[0].device)) is not None:
+        for tensor in tensors:
+            tensor.record_stream(stream)
+
+
+def upload(host: Tensor, device: torch.device) -> Tensor:
+    """As `start_upload`, but ready for this thread's current stream."""
+    result, ready = start_upload(host, device)
+    if ready:
+        ready()
+        use_on_current_stream([result])
     return result
 
 
@@ -76,18 +122,29 @@ def upload_all(tensors: Sequence[Tensor], device: torch.device) -> list[Tensor]:
     return _split(upload(host, device), tensors)
 
 
+def pack(tensors: Sequence[Tensor]) -> Tensor:
+    """Returns tensors of one device in a flat one, which may be a view."""
+    if len({x.dtype for x in tensors}) > 1:
+        return torch.cat(_as_bytes(tensors))
+    flat = [(x.detach() if x.requires_grad else x).flatten() for x in tensors]
+    return flat[0] if len(flat) == 1 else torch.cat(flat)
+
+
+def unpack(data: Tensor, like: Sequence[Tensor]) -> list[Tensor]:
+    """Undoes `pack`, with views of `data`."""
+    if len({x.dtype for x in like}) > 1:
+        return _split(data, like)
+    parts = data.split_with_sizes([x.numel() for x in like])
+    pairs = zip(parts, like, strict=True)
+    return [x if own.ndim == 1 else x.view(own.shape) for x, own in pairs]
+
+
 def download_all(tensors: Sequence[Tensor]) -> list[Tensor]:
     """Downloads tensors of any types, with one copy and one wait per device."""
     results = list(tensors)
-    for indices in _by_device(tensors).values():
+    for indices in by_device(tensors).values():
         own = [tensors[index] for index in indices]
-        if {(x.dtype, x.ndim, x.requires_grad) for x in own} == {
-            (own[0].dtype, 1, False)
-        }:  # ids, which need no views
-            sizes = [x.shape[0] for x in own]
-            parts = list(download(torch.cat(own)).split_with_sizes(sizes))
-        else:
-            parts = _split(download(torch.cat(_as_bytes(own))), own)
+        parts = unpack(download(pack(own)), own)
         for index, part in zip(indices, parts, strict=True):
             results[index] = part
     return results
@@ -98,7 +155,7 @@ def upload_like(
 ) -> list[Tensor]:
     """Puts each host tensor on its target's device, in one copy per device."""
     results = list(tensors)
-    for device, indices in _by_device(targets).items():
+    for device, indices in by_device(targets).items():
         parts = upload_all([tensors[index] for index in indices], device)
         for index, part in zip(indices, parts, strict=True):
             results[index] = part
@@ -109,6 +166,16 @@ def current_stream(device: torch.device) -> Any:
     """Returns this thread's stream, or None for a device without streams."""
     backend = _backend(device)
     return None if backend is None else backend.current_stream(device)
+
+
+def is_capturing(device: torch.device) -> bool:
+    """Whether the current stream records a graph instead of running."""
+    return getattr(_backend(device), "is_current_stream_capturing", bool)()
+
+
+def selected(device: torch.device) -> Any:
+    """Makes a device with streams the current one during a block."""
+    return _backend(device).device(device)
 
 
 @contextlib.contextmanager
@@ -162,10 +229,18 @@ def _backend(device: torch.device) -> Any:
 @functools.cache
 def _stream(device: torch.device, purpose: str) -> Any:
     """Streams are kept, because each has its own pool of device memory."""
+    _keep_garbage_in_forks()
     return _backend(device).Stream(device)
 
 
-def _by_device(tensors: Sequence[Tensor]) -> dict[torch.device, list[int]]:
+@functools.cache
+def _keep_garbage_in_forks() -> None:
+    """Freeing memory that a side stream has used records an event, which aborts
+    a forked loader. A child must therefore not collect its parent's garbage."""
+    os.register_at_fork(after_in_child=gc.freeze)
+
+
+def by_device(tensors: Sequence[Tensor]) -> dict[torch.device, list[int]]:
     if False not in map(_IS_CPU, tensors):
         return {}
     devices = [x.device for x in tensors]

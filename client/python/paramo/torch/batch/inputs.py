@@ -1,17 +1,14 @@
-"""Checks the tensors that an embedding module gets, and brings them to the
-host."""
+"""Checks and copies the tensors that an embedding module gets."""
 
 from __future__ import annotations
-
-from collections.abc import Sequence
 
 import torch
 from torch import Tensor
 
 from paramo.torch import private
+from paramo.torch.batch.call import Call, Pooling, refuse
+from paramo.torch.batch.cuda_queue import view_of
 from paramo.torch.messages import invalid
-from paramo.torch.step import id_copies
-from paramo.torch.step.calls import Call, Integers, Pooling, refuse
 from paramo.torch.table.rows import Rows
 
 
@@ -44,18 +41,19 @@ def make_call(
     ids: Tensor,
     offsets: Tensor | None = None,
     weights: Tensor | None = None,
+    owner: int | None = None,
 ) -> Call:
     """Copies the arguments, which the program may change after the call.
 
     Raises:
         ValueError, RuntimeError, IndexError: as PyTorch does for these
-            arguments. Values on a device are only checked by `read_all`.
+            arguments. The call's batch checks values on a device.
     """
     shape: tuple[int, ...] = ids.shape
     if pooling[0] is not None:
         shape = (count_bags(pooling, ids, offsets, weights),)
     is_weighted = weights is not None
-    call = Call(rows, pooling, shape, ids.device, dtype, is_weighted)
+    call = Call(rows, pooling, shape, ids.device, dtype, is_weighted, owner)
     if weights is not None and not weights.dtype.is_floating_point:
         weights = weights.float()
     if offsets is not None and offsets.dtype.is_floating_point:
@@ -71,34 +69,25 @@ def make_call(
             None if weights is None else weights.float().numpy(force=True),
         )
     else:
-        given = {"ids": ids, "offsets": offsets, "weights": weights}
-        call.unread = {
-            name: id_copies.take(x)
-            for name, x in given.items()
-            if x is not None
-        }
+        call.keep(
+            copy_of(ids, torch.int64),
+            None if offsets is None else copy_of(offsets, torch.int64),
+            None if weights is None else copy_of(weights, torch.float32),
+        )
+        note_origin(call, ids)
     return call
 
 
-def read_all(calls: Sequence[Call]) -> None:
-    """Downloads what is unread, in one copy, and notes each call's error."""
-    if not (unread := {call: call.unread for call in calls if call.unread}):
-        return
-    copies = [x for own in unread.values() for x in own.values()]
-    arrays = iter(id_copies.download(copies))
-    for call, own in unread.items():
-        try:
-            call.read(**dict(zip(own, arrays, strict=False)))
-        except Exception as error:
-            call.error = error
+def copy_of(tensor: Tensor, dtype: torch.dtype) -> Tensor:
+    """Returns a contiguous copy, after one operator."""
+    if tensor.requires_grad:
+        tensor = tensor.detach()
+    return tensor.to(dtype, copy=True, memory_format=torch.contiguous_format)
 
 
-def host_integers(tensors: Sequence[Tensor]) -> list[Integers]:
-    """Returns arrays that may share the tensors' memory, after at most one
-    download."""
-    return id_copies.read(
-        [x.long() if x.dtype.is_floating_point else x for x in tensors]
-    )
+def note_origin(call: Call, ids: Tensor) -> None:
+    if type(ids) is Tensor and ids.dtype is torch.int64:
+        call.origin = view_of(ids)
 
 
 def count_bags(

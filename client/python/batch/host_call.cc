@@ -1,8 +1,9 @@
-#include "client/python/table_call.h"
+#include "client/python/batch/host_call.h"
 
 #include <algorithm>
 #include <string>
 
+#include "client/python/batch/key_plans.h"
 #include "client/python/bind.h"
 #include "client/python/buffer.h"
 
@@ -51,60 +52,52 @@ Bags::Mode ModeOf(int mode) {
 
 }  // namespace
 
-uint64_t KeyOfInteger(py::handle number) {
-  const uint64_t key = PyLong_AsUnsignedLongLongMask(number.ptr());
-  if (PyErr_Occurred() != nullptr) throw py::error_already_set();
-  return key;
-}
-
-TableCall::TableCall(py::handle read_table, uint64_t owner, int pooling_mode,
-                     py::handle padding_key, size_t output_count,
-                     py::handle given_ids, py::handle given_offsets,
-                     py::handle given_weights, uint64_t key_count)
-    : table(read_table.cast<const Table&>()),
-      key(KeyOfTable(owner, read_table)),
+HostCall::HostCall(const py::tuple& input, int pooling_mode,
+                   py::handle padding_key, size_t output_count,
+                   py::handle given_ids, py::handle given_offsets,
+                   py::handle given_weights, uint64_t key_count)
+    : key(KeyOfTable(input)),
       mode(ModeOf(pooling_mode)),
-      is_weighted(!given_weights.is_none()),
       outputs(output_count) {
+  const bool is_weighted = !given_weights.is_none();
   if (!padding_key.is_none()) padding = KeyOfInteger(padding_key);
   AppendIntegers(given_ids, ids);
   if (is_weighted) AppendFloats(given_weights, weights);
   if (is_weighted && weights.size() != ids.size()) {
     throw py::value_error("there is not one weight for each id");
   }
-  if (mode == Bags::Mode::kRows) {
+  const bool may_give_rows = !is_weighted && !padding.has_value();
+  if (mode == Bags::Mode::kRows ||
+      (may_give_rows && given_offsets.is_none() && outputs == ids.size())) {
+    mode = Bags::Mode::kRows;
     used = outputs = ids.size();
   } else {
     offsets = BagBounds(given_offsets, ids.size(), outputs);
     used = offsets.back();
-    if (HasOneIdEach(offsets)) offsets = std::vector<int64_t>();
+    if (may_give_rows && HasOneIdEach(offsets)) {
+      mode = Bags::Mode::kRows;
+      offsets = std::vector<int64_t>();
+    }
   }
-  uint64_t highest = 0;
-  for (const uint64_t id : ids) highest = std::max(highest, id);
-  if (key_count > 0 && highest >= key_count) {
+  if (const uint64_t highest = FindHighest(ids);
+      key_count > 0 && highest >= key_count) {
     throw py::index_error(std::to_string(static_cast<int64_t>(highest)));
   }
 }
 
-std::vector<std::shared_ptr<TableCall>> PulledCalls(const py::list& calls) {
-  std::vector<std::shared_ptr<TableCall>> result;
-  result.reserve(calls.size());
-  for (const py::handle call : calls) {
-    result.push_back(call.cast<std::shared_ptr<TableCall>>());
-    if (result.back() == nullptr || result.back()->pulled == nullptr) {
-      throw py::value_error("the rows of a call have not arrived");
-    }
+void HostCall::CheckWinners(size_t dim) const {
+  if (mode == Bags::Mode::kMax && winners.size() != outputs * dim) {
+    throw py::value_error("the maxima of a call are not known");
   }
-  return result;
 }
 
-void BindTableCall(py::module_& module) {
-  py::class_<TableCall, std::shared_ptr<TableCall>>(module, "TableCall")
-      .def(py::init<py::handle, uint64_t, int, py::handle, size_t, py::handle,
+void BindHostCall(py::module_& module) {
+  py::class_<HostCall>(module, "HostCall")
+      .def(py::init<const py::tuple&, int, py::handle, size_t, py::handle,
                     py::handle, py::handle, uint64_t>())
-      .def_readonly("used", &TableCall::used)
+      .def_readonly("used", &HostCall::used)
       .def("ids",
-           [](const TableCall& call) { return BytesOf<uint64_t>(call.ids); });
+           [](const HostCall& call) { return BytesOf<uint64_t>(call.ids); });
 }
 
 }  // namespace paramo::python

@@ -6,12 +6,16 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "paramo/key_plan.h"
 #include "paramo/table.h"
 
 namespace paramo::python {
+
+// Returns 0 without keys.
+uint64_t FindHighest(std::span<const uint64_t> keys);
 
 // Arguments and results are described in paramo/_core.pyi.
 // Threads: any, once it is filled.

@@ -1,5 +1,6 @@
-#include "client/python/key_plans.h"
+#include "client/python/batch/key_plans.h"
 
+#include <algorithm>
 #include <cstdint>
 #include <utility>
 
@@ -59,7 +60,28 @@ py::tuple UnitePlans(const KeyPlans& earlier, const py::list& partners,
   return py::make_tuple(std::move(united), BytesOf<int64_t>(places));
 }
 
+KeyPlans Reassign(const KeyPlans& plans, size_t index, const Table& table,
+                  uint64_t owner) {
+  KeyPlans result;
+  result.Add({table, KeyPlan(table, plans.at(index).plan.keys()), owner});
+  return result;
+}
+
+py::list HighestKeys(const KeyPlans& plans) {
+  py::list highest;
+  for (size_t i = 0; i < plans.size(); ++i) {
+    highest.append(FindHighest(plans.at(i).plan.keys()));
+  }
+  return highest;
+}
+
 }  // namespace
+
+uint64_t FindHighest(std::span<const uint64_t> keys) {
+  uint64_t highest = 0;
+  for (const uint64_t key : keys) highest = std::max(highest, key);
+  return highest;
+}
 
 void KeyPlans::Add(const Member& member) {
   bounds_.push_back(bounds_.back() + member.plan.keys().size());
@@ -78,6 +100,8 @@ void BindKeyPlans(py::module_& module) {
            [](const KeyPlans& plans, size_t index) {
              return BytesOf(plans.at(index).plan.keys());
            })
+      .def("highest", &HighestKeys)
+      .def("reassign", &Reassign)
       .def("select", &SelectPlans)
       .def("unite", &UnitePlans);
 }

@@ -1,0 +1,1 @@
+"""Plans the ids of a batch, pools their rows, and sums their gradients."""
