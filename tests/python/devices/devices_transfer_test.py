@@ -1,6 +1,9 @@
 """The test device itself, and the copies between the host and a device."""
 
 import copy
+import gc
+import os
+import weakref
 
 import pytest
 
@@ -86,3 +89,22 @@ def test_a_round_trip_makes_two_copies_and_waits_once():
     with counting() as counts:
         transfer.download_all(transfer.upload_all(mixed_tensors(), DEVICE))
     assert counts == Counts(uploads=1, downloads=1, waits=1)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_leaves_inherited_garbage_alone():
+    """To free memory of a side stream, the child would have to call CUDA."""
+    gc.disable()
+    try:
+        cycle = [transfer.upload(torch.ones(2), DEVICE)]
+        cycle.append(cycle)
+        memory = weakref.ref(cycle[0])
+        del cycle
+        if not (child := os.fork()):
+            gc.collect()
+            os._exit(int(memory() is None))
+    finally:
+        gc.enable()
+    assert os.waitpid(child, 0)[1] == 0
+    gc.collect()
+    assert memory() is None

@@ -141,7 +141,7 @@ def test_only_the_workers_whose_push_is_refused_skip_the_step(
                 gone = cluster.table(f"{name}-{number}", 1)
                 part = gone._core, np.zeros(1, np.uint64), np.ones((1, 1), "f")
                 plan = optimizer._paramo_run.pipeline.tables.push_plan
-                plan.collect = lambda: RowGradients([], [], [part])
+                plan.collect = lambda: RowGradients([], [], [part], False)
                 cluster.drop(gone.name)
             run.train(BATCHES[2:3])
         return optimizer.steps, run.model.out.bias

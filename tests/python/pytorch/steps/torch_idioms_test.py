@@ -382,7 +382,8 @@ def test_the_main_path_inspects_only_in_a_load_and_hooks_nothing(
 
 def test_only_two_files_can_inspect_or_hook_the_process():
     """The hooks of `building` and of `lookups=` end with their block or call,
-    which the tests of those features check."""
+    which the tests of those features check. `transfer.py` changes only a forked
+    child of a process that has used a GPU."""
     pattern = re.compile(r"currentframe|_getframe|inspect\.stack|import gc|"
                          r"instances_of|register_(optimizer|module)_\w+_hook")
     found = {(path.name, match[0])
@@ -391,7 +392,8 @@ def test_only_two_files_can_inspect_or_hook_the_process():
              for match in pattern.finditer(path.read_text())}
     assert found == {
         ("build.py", "register_module_parameter_registration_hook"),
-        ("dry_run.py", "register_module_forward_pre_hook")}
+        ("dry_run.py", "register_module_forward_pre_hook"),
+        ("transfer.py", "import gc")}
 
 
 @pytest.mark.parametrize("placement", PLACEMENTS)

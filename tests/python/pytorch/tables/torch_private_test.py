@@ -210,6 +210,12 @@ def test_a_backward_pass_can_be_identified_and_followed():
     assert calls == [1]
 
 
+def test_a_backward_pass_knows_whether_it_keeps_its_graph():
+    for keeps in (False, True):
+        run = functools.partial(torch.Tensor.backward, retain_graph=keeps)
+        assert in_backward(private.backward_keeps_graph, run) == keeps
+
+
 def test_the_threads_of_backward_are_a_readable_setting():
     for uses_threads in (False, True):
         with torch.autograd.set_multithreading_enabled(uses_threads):
