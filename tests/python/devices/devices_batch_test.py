@@ -189,8 +189,8 @@ def test_ids_after_the_last_bag_are_not_pushed(cluster, name, kind):
         ([0, -1], [0], IndexError),
         ([0, 1], [1], RuntimeError),
         ([0, 1], [0, 3], RuntimeError),
-        ([0, 1, 2], [0, 2, 1], (RuntimeError, paramo.InvalidArgument)),
-        ([0, 1, 2], [0, -1], (RuntimeError, IndexError)),
+        ([0, 1, 2], [0, 2, 1], paramo.InvalidArgument),
+        ([0, 1, 2], [0, -1], paramo.InvalidArgument),
     ],
 )
 def test_bad_arguments_are_refused(cluster, name, kind, ids, offsets, error):
@@ -271,6 +271,34 @@ def test_ids_that_change_unseen_are_refused(cluster, name, kind):
             train(model, optimizer, optimizer.prefetch(batches), forward)
         assert losses[-1].isnan()
         close(model.items.weight[:], plain.items.weight)
+
+
+@kinds("cuda")
+@pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
+@pytest.mark.parametrize("is_scaled", [False, True])
+def test_bad_offsets_in_the_last_batch_are_reported(
+    cluster, name, kind, dense, is_scaled
+):
+    """A scaler takes their NaN for an overflow, and may leave out `step`."""
+    model = nn.ModuleList([nn.EmbeddingBag(5, 2), nn.Linear(2, 1)]).to(kind)
+    before = model[0].weight.detach().cpu()
+    scaler = torch.amp.GradScaler(kind.type, 2.0, enabled=is_scaled)
+    batches = [
+        (torch.full((3,), i).to(kind), torch.tensor([0, 2, 2]).to(kind))
+        for i in range(5)
+    ]
+    batches[-1][1][2] = 1
+    plain = torch.optim.SGD(model.parameters(), 0.1)
+    options = {"name": name, "dense": dense, "tables": ["0"], "scaler": scaler}
+    with remote.distribute(model, plain, cluster, **options) as optimizer:
+        with pytest.raises(paramo.InvalidArgument, match="prefetched batch"):
+            for batch in optimizer.prefetch(batches):
+                optimizer.zero_grad()
+                scaler.scale(model[1](model[0](*batch)).sum()).backward()
+                scaler.step(optimizer)
+                scaler.update()
+        kept = (model[0].weight[:].cpu() == before).all(1)
+        assert kept.tolist() == [False] * 4 + [True]
 
 
 @needs_counts

@@ -218,9 +218,7 @@ class Update(StepPlacement):
         """Decides alike on all workers, because they have the same mean."""
         if not (has_gradients and self._state.model):
             return PROCEED if has_gradients else SKIP
-        error = finite.check_gradients(self._state.model)
-        late = error and self._state.pipeline.reads.late_error()
-        return rejection(late or error)
+        return rejection(finite.check_gradients(self._state.model))
 
     def _evaluate(self, closure: Callable[[], Any]) -> Any:
         """Averages the loss, which a line search must see on all workers."""

@@ -193,14 +193,17 @@ def refuse(
     pooling: Pooling, ids_shape: Sequence[int], offsets: Any, weights: Any
 ) -> NoReturn:
     """Lets PyTorch raise the error that a program may expect."""
-    torch.nn.functional.embedding_bag(
-        torch.zeros(ids_shape, dtype=torch.int64, device="cpu"),
-        torch.zeros(1, 1, device="cpu"),
-        None if offsets is None else _on_host(offsets).long(),
-        mode=pooling[0] or "sum",
-        include_last_offset=pooling[2],
-        per_sample_weights=None if weights is None else _on_host(weights),
-    )
+    starts = None if offsets is None else _on_host(offsets).long()
+    # PyTorch does not check the order, and would read outside the ids.
+    if starts is None or not (starts.flatten().diff() < 0).any():
+        torch.nn.functional.embedding_bag(
+            torch.zeros(ids_shape, dtype=torch.int64, device="cpu"),
+            torch.zeros(1, 1, device="cpu"),
+            starts,
+            mode=pooling[0] or "sum",
+            include_last_offset=pooling[2],
+            per_sample_weights=None if weights is None else _on_host(weights),
+        )
     raise invalid(
         "the offsets of the bags do not ascend",
         "pass the start of each bag in the input",

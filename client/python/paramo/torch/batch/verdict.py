@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 from torch import Tensor
 
-from paramo.errors import InvalidArgument
 from paramo.torch.batch.call import Call
 from paramo.torch.messages import invalid
 from paramo.torch.tensor.download import Download
@@ -31,20 +30,21 @@ class Verdict:
         """Waits for the flags."""
         return self._download.wait()[0].tolist()
 
-    def error(self) -> InvalidArgument | None:
-        """Describes a flag of calls that were pooled without a wait for it."""
+    def check(self) -> None:
+        """Raises InvalidArgument for a flag of calls that were pooled without a
+        wait for that flag."""
         for rows, flags in zip(self._tables, self.read(), strict=True):
             if flags[0]:
-                return invalid(
+                raise invalid(
                     f"the ids for {rows.name} have changed since prefetch read "
-                    "them, and PyTorch has not seen the write, so the outputs "
-                    "are NaN",
-                    "change them in the loader, or without `data`",
+                    "them, so their outputs were NaN",
+                    "do not change them through `data`. If the loader copies "
+                    "them on another stream, wait for it in the loader",
                 )
             if flags[1]:
-                return invalid(
-                    f"the offsets for {rows.name} do not ascend from 0 to at "
-                    "most the number of ids, so the outputs are NaN",
+                raise invalid(
+                    f"the offsets for {rows.name} in a prefetched batch did "
+                    "not ascend from 0 to at most the number of ids, so their "
+                    "outputs were NaN",
                     "pass the start of each bag in the input",
                 )
-        return None

@@ -113,8 +113,6 @@ class Update:
         flat = {str(i): x for i, x in enumerate(gradient.flat(grads))}
         if finite.check_gradients(self._model, flat) is None:
             return None
-        if error := pipeline.reads.late_error():
-            return error
         # The error must name the table.
         found = zip(tables.groups(), gradient.get_all(grads), strict=True)
         held = {tables.names.get(k, k.name): x[1] for k, x in found if x}

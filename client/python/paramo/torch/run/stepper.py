@@ -90,6 +90,8 @@ class Stepper:
         finally:
             if self._backup:
                 self._backup.release()
+        if not outcome.updates and not outcome.is_interrupted:
+            self._pipeline.reads.raise_late_error()  # the cause of any NaN
         if outcome.error:
             raise outcome.error
         return outcome

@@ -129,8 +129,7 @@ class Pipeline:
         if push.has_gradients:
             if name := self._add_gradients(call):
                 what = f"the gradient of table {name}"
-                late = self.reads.late_error()
-                rejection = late or rejected_gradient(what, name)
+                rejection = rejected_gradient(what, name)
             elif refusal := _admit(call):
                 call.clear()  # the batch is not trained
             if rejection or refusal:

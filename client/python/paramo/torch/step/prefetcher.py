@@ -220,6 +220,7 @@ class Prefetcher:
                 steps.drain_quietly()  # `break` would swallow an error
         self._end = None
         steps.drain()
+        shared.raise_late_error()  # a GradScaler may have left out the step
         if self._error is not None:
             raise self._error
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from torch import Tensor
 
 from paramo.cluster import Cluster
-from paramo.errors import InvalidArgument, NotFound
+from paramo.errors import NotFound
 from paramo.internal import Link
 from paramo.torch import private
 from paramo.torch.batch import pooling
@@ -97,21 +97,22 @@ class Reads(Waiting):
                 method()
         self.sources.invalidate()
 
-    def late_error(self) -> InvalidArgument | None:
+    def raise_late_error(self) -> None:
         """Reads the verdicts that have arrived. A bad one has made outputs and
         gradients NaN, and its error names the cause."""
         with self.lock:
             known = [x for x in self._verdicts if x.is_known()]
             self._verdicts = [x for x in self._verdicts if x not in known]
-        return next(filter(None, map(Verdict.error, known)), None)
+        for verdict in known:
+            verdict.check()
 
     def _end_pass(self) -> None:
         self._outputs.end_pass()
 
     def _resolve(self, calls: Sequence[Call]) -> None:
         self.raise_deferred()
-        if self._verdicts and (error := self.late_error()):
-            raise error
+        if self._verdicts:
+            self.raise_late_error()
         missing = [x for x in calls if not (x.batch or x.error)]
         if private.backward_pass_id() >= 0:
             missing = self._repeat(missing)
