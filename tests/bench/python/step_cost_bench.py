@@ -26,7 +26,7 @@ from typing import Any
 
 import paramo
 
-FEATURES, ROWS, DIM, RATE, WARM_UP_STEPS = 26, 100_000, 16, 0.02, 60
+FEATURES, ROWS, RATE, WARM_UP_STEPS = 26, 100_000, 0.02, 60
 # The staleness of `prefetch` and the number of replicas, by system.
 SYSTEMS = {
     "exact": (0, 1),
@@ -42,8 +42,10 @@ Costs = list[float]  # processor milliseconds per step, by column
 def read_clocks(servers: Sequence[int]) -> Costs:
     # Linux derives the id of a process's clock from its pid in this way.
     others = sum(time.clock_gettime(~pid << 3 | 2) for pid in servers)
-    device = sys.modules.get("counting_device")
-    kernels = device.totals().nanoseconds / 1e9 if device else 0
+    kernels = 0.0
+    if device := sys.modules.get("counting_device"):
+        emulated = sys.modules["batch_kinds"].kernel_nanoseconds()
+        kernels = (device.totals().nanoseconds + emulated) / 1e9
     own = time.thread_time() - kernels, time.process_time() - kernels
     return [1e3 * x for x in (*own, others)]
 
@@ -77,10 +79,13 @@ def run_trial(system: str, args: argparse.Namespace) -> Costs:
     if system == "device":
         sys.path.append(str(Path(__file__).parents[2] / "python" / "devices"))
         device = importlib.import_module("counting_device").DEVICE
+        patches = importlib.import_module("pytest").MonkeyPatch()
+        importlib.import_module("batch_kinds").use_emulated_kernels(patches)
+        batches = [x.to(device) for x in batches]
         torch.autograd.set_multithreading_enabled(False)
-    top = torch.randn(args.tables * DIM).to(device)
+    top = torch.randn(args.tables * args.dim).to(device)
     if system == "fbgemm":
-        fused = make_fused_tables(args.tables, each * ROWS)
+        fused = make_fused_tables(args.tables, each * ROWS, args.dim)
         bounds = torch.arange(args.tables * each * args.batch + 1)
 
         def fused_step(ids: Any) -> None:
@@ -88,7 +93,7 @@ def run_trial(system: str, args: argparse.Namespace) -> Costs:
 
         return time_steps(fused_step, batches, args.steps, ())
     tables = torch.nn.ModuleList(
-        torch.nn.EmbeddingBag(each * ROWS, DIM, mode="sum", sparse=True)
+        torch.nn.EmbeddingBag(each * ROWS, args.dim, mode="sum", sparse=True)
         for _ in range(args.tables)
     )
     offsets = torch.arange(each * args.batch).to(device)
@@ -103,7 +108,7 @@ def run_trial(system: str, args: argparse.Namespace) -> Costs:
         tables.to(device)
 
         def step(ids: Any) -> None:
-            pairs = zip(tables, ids.to(device), strict=True)
+            pairs = zip(tables, ids, strict=True)
             pooled = torch.cat([table(own, offsets) for table, own in pairs], 1)
             (pooled @ top).square().mean().backward()
             optimizer.step()
@@ -118,11 +123,11 @@ def run_trial(system: str, args: argparse.Namespace) -> Costs:
         return time_steps(step, loader, args.steps, servers)
 
 
-def make_fused_tables(count: int, rows: int) -> Any:
+def make_fused_tables(count: int, rows: int, dim: int) -> Any:
     """Returns FBGEMM's operator, which also updates the rows."""
     from fbgemm_gpu import split_table_batched_embeddings_ops_training as ops
 
-    spec = rows, DIM, ops.EmbeddingLocation.HOST, ops.ComputeDevice.CPU
+    spec = rows, dim, ops.EmbeddingLocation.HOST, ops.ComputeDevice.CPU
     return ops.SplitTableBatchedEmbeddingBagsCodegen(
         [spec] * count,
         optimizer=ops.OptimType.EXACT_ADAGRAD,
@@ -136,6 +141,7 @@ def main() -> None:
     parser.add_argument("--systems", nargs="+", choices=names, default=names)
     parser.add_argument("--tables", type=int, choices=[1, 26], default=26)
     parser.add_argument("--batch", type=int, default=2048)
+    parser.add_argument("--dim", type=int, default=16)
     parser.add_argument("--steps", type=int, default=200)
     parser.add_argument("--rounds", type=int, default=3)
     args = parser.parse_args()

@@ -4,7 +4,9 @@ On a GPU, the kind "cuda" is the real module. On the test device, it is the same
 kernels compiled for the CPU (tests/device/emulated_batch.cc).
 """
 
+import ctypes
 import functools
+from pathlib import Path
 
 import pytest
 import torch
@@ -41,6 +43,19 @@ def _emulated_queue(_stream):
     return _core.CudaQueue("paramo_emulated_batch", 0, 0, allocate)
 
 
+def use_emulated_kernels(monkeypatch):
+    monkeypatch.setattr(cuda_queue, "has_kernels", lambda _: True)
+    monkeypatch.setattr(cuda_queue, "queue_of", _emulated_queue)
+
+
+def kernel_nanoseconds():
+    """Returns the processor time that the emulated kernels have taken."""
+    path = Path(_core.__file__).with_name("libparamo_emulated_batch.so")
+    read = ctypes.CDLL(path).ParamoKernelNanoseconds
+    read.restype = ctypes.c_int64
+    return read()
+
+
 def _emulate(monkeypatch):
     """Also tells the device's race detector what the kernels read and write."""
 
@@ -57,8 +72,7 @@ def _emulate(monkeypatch):
     def arguments(calls):
         return [x for call in calls for x in call.tensors if x is not None]
 
-    monkeypatch.setattr(cuda_queue, "has_kernels", lambda _: True)
-    monkeypatch.setattr(cuda_queue, "queue_of", _emulated_queue)
+    use_emulated_kernels(monkeypatch)
     watch("plan", lambda batch, *_: (batch._arrays, []))
     watch("plan_calls", lambda _, __, calls: (arguments(calls), []))
     watch("_check", lambda _, __, pairs: (arguments(dict(pairs)), []))
