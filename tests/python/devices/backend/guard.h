@@ -46,7 +46,8 @@ class Guard final : public c10::impl::NoOpDeviceGuardImpl<kType> {
   void synchronizeStream(const Stream& stream) const override {
     WaitForStream(stream.id());
   }
-  // Not `override`, because older releases of PyTorch lack this method.
+  // Older releases of PyTorch lack this method.
+  // NOLINTNEXTLINE(modernize-use-override)
   bool isStreamCapturing(const Stream& stream) const {
     return order.IsCapturing(stream.id());
   }
