@@ -19,8 +19,13 @@ foreach(source IN LISTS files)
   endif()
 endforeach()
 
+# An object from ccache has the paths of the checkout that first compiled it, so
+# only the part from tests/ on is compared.
+list(TRANSFORM files REPLACE "^.*/tests/" "tests/")
+
 set(tests "")
 foreach(element IN LISTS elements)
+  string(REGEX REPLACE " file=\"[^\"]*/tests/" " file=\"tests/" element "${element}")
   string(REGEX MATCH "name=\"([^\"]*)\"( file=\"([^\"]*)\")?" unused "${element}")
   if(NOT CMAKE_MATCH_2)
     set(suite ${CMAKE_MATCH_1})
