@@ -70,6 +70,6 @@ ACCEPTED = [
             "pthread_mutex_lock in librocksdb:rocksdb::CopyCacheDeleterRoleMap",
             "pthread_mutex_lock in librocksdb:*::RegisterCacheDeleterRole",
         ],
-        earlier=["*operator new in librocksdb:?"],
+        earlier=["*operator new in librocksdb:?", "memcpy in librocksdb:?"],
     ),
 ]

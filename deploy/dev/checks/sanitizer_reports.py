@@ -49,7 +49,7 @@ def is_helper(frame: re.Match[str]) -> bool:
     """
     if frame["module"].startswith("lib"):
         return frame["module"].startswith(("libtsan.", "libstdc++."))
-    return frame["file"].startswith("/usr/include/c++/") or (
+    return "/include/c++/" in frame["file"] or (
         frame["file"] == "<null>" and function_name(frame).startswith("std::")
     )
 

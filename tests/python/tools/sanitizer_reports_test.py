@@ -55,6 +55,13 @@ def test_an_accepted_pair_is_counted_at_any_line(tmp_path: Path) -> None:
     ) in check(tmp_path, text, found=0, accepted=2)
 
 
+def test_the_compiler_may_be_in_any_directory(tmp_path: Path) -> None:
+    report = stored("grpc_address")
+    moved = report.replace("/usr/include/c++/12/", "/opt/gcc/include/c++/")
+    assert moved != report
+    check(tmp_path, moved, found=0, accepted=1)
+
+
 @pytest.mark.parametrize(
     "old, new",
     [
