@@ -151,8 +151,8 @@ void LogBatch::OnWritten() {
   blocks_.clear();
 }
 
-bool LogBatch::Keep() {
-  if (kept_) buffer_->SetBytes(number_, bytes_, records_crc_);
+bool LogBatch::Keep(size_t bytes, uint32_t records_crc) {
+  if (kept_) buffer_->SetBytes(number_, bytes, records_crc);
   return kept_;
 }
 

@@ -80,9 +80,10 @@ class LogBatch {
 
   LogRoom Reserve(const RecordHeader& header);
 
-  // Every record that was reserved is copied. Whether all of them, and all
-  // before them, outlive the process from here on.
-  bool Keep();
+  // The records in the first `bytes` are copied, and so are those of the batch
+  // before. `records_crc`: as it was after the last of them. Returns whether
+  // they all outlive the process from here on.
+  bool Keep(size_t bytes, uint32_t records_crc);
   bool is_kept() const { return kept_; }
 
   // Completes the batch's header; then all of its bytes, in order.
@@ -100,7 +101,7 @@ class LogBatch {
   bool rolls = false;   // it is the first of a segment
   bool sync = false;    // one of its records asks for it
   bool waited = false;  // somebody waits until it is written
-  size_t copying = 0;   // rooms handed out and not filled yet
+  size_t copying = 0;   // rooms handed out and not passed to Keep yet
 
  private:
   void Extend(size_t size, LogRoom& room);

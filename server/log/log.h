@@ -136,7 +136,8 @@ class Log {
   //         FAILED_PRECONDITION after Stop
   //         INTERNAL            not the shard's next record: a bug
   //         the failure         once the log has failed
-  // Cost:   one memcpy of header and payload.
+  // Cost:   one memcpy of header and payload, and a wait for those that other
+  //         threads have begun before.
   absl::StatusOr<bool> Append(const RecordHeader& header,
                               absl::Span<const Piece> payload,
                               Durability level);
@@ -210,6 +211,14 @@ class Log {
     uint32_t crc = 0;
     bool damaged = false;  // goes on with a restart only
   };
+  // A record from its Reserve until Append returns, on the stack of that call.
+  struct Copy {
+    LogBatch* batch = nullptr;  // null once `is_kept` is known
+    size_t end = 0;             // the batch's bytes with this record
+    uint32_t records_crc = 0;   // likewise
+    bool is_done = false;
+    bool is_kept = false;
+  };
   using LastLsns = absl::flat_hash_map<ShardId, Lsn>;
 
   Log(LogOptions options, LogDisk& disk, OpenedLog opened);
@@ -228,7 +237,7 @@ class Log {
   bool SegmentIsFull() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void AdvanceToNextSegment() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   LogBatch& BatchToFill() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  bool OnCopied(LogBatch& batch) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  bool OnCopied(Copy& copy) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void WaitWritten(ShardId shard, Lsn lsn) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   // The writer thread.
@@ -304,10 +313,10 @@ class Log {
   CondVar cutter_work_;  // for the cutter: a release, the end
   CondVar synced_;       // for who waits for a sync
   CondVar written_;      // for who waits for a write
-  CondVar copied_;  // for the writer: the last copy into its batch has ended
+  CondVar copied_;       // for who waits for earlier copies
   std::unique_ptr<LogBatch> batch_ ABSL_GUARDED_BY(mu_);
-  // The one before it, while the writer waits for the copies into that.
-  const LogBatch* taken_ ABSL_GUARDED_BY(mu_) = nullptr;
+  // In the order of the log, from the first one that is not done.
+  std::vector<Copy*> copies_ ABSL_GUARDED_BY(mu_);
   size_t writing_bytes_ ABSL_GUARDED_BY(mu_) = 0;
   // Once the writer has written what it has taken: where its segment begins in
   // the stream, and the bytes of its file.

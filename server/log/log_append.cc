@@ -9,9 +9,8 @@
 namespace paramo {
 namespace {
 
-// Larger copies are made without the lock. A record that is appended meanwhile
-// waits for the disk, which costs far more than these 10 us.
-constexpr size_t kCopyLockedBytesMax = 128 << 10;
+// Larger copies are made without the lock, so that several run at a time.
+constexpr size_t kCopyLockedBytesMax = 32 << 10;
 
 // The segment size on a full disk, where a record's space must come back soon
 // after its release.
@@ -68,16 +67,25 @@ LogBatch& Log::BatchToFill() {
   return *batch_;
 }
 
-// A record of the batch has been copied. Whether it outlives the process from
-// here on; else somebody waits for the writer. Nothing does behind a batch that
-// is still copied into: the next process would find a gap.
-bool Log::OnCopied(LogBatch& batch) {
-  const bool is_first = taken_ == nullptr || taken_ == &batch;
-  const bool kept = is_first && batch.copying == 0 && batch.Keep();
-  if (!kept) batch.waited = true;
-  // The first record sets the writer's timer.
-  if (batch.records().size() == 1 || WriteIsDue()) work_.NotifyOne();
-  return kept;
+// Returns whether the record outlives the process from here on; else somebody
+// waits for the writer. The next process would stop at a gap, so this waits for
+// the copies of earlier records, which takes far less time than a write.
+bool Log::OnCopied(Copy& copy) {
+  copy.is_done = true;
+  const auto unfinished = std::ranges::find(copies_, false, &Copy::is_done);
+  for (Copy* done : std::ranges::subrange(copies_.begin(), unfinished)) {
+    LogBatch& batch = *std::exchange(done->batch, nullptr);
+    done->is_kept = batch.Keep(done->end, done->records_crc);
+    batch.waited |= !done->is_kept;
+    --batch.copying;
+  }
+  copies_.erase(copies_.begin(), unfinished);
+  if (copy.batch == nullptr) {
+    copied_.NotifyAll();
+    if (WriteIsDue()) work_.NotifyOne();
+  }
+  while (copy.batch != nullptr) copied_.Wait(mu_);
+  return copy.is_kept;
 }
 
 absl::StatusOr<bool> Log::Append(const RecordHeader& header,
@@ -90,7 +98,7 @@ absl::StatusOr<bool> Log::Append(const RecordHeader& header,
   }
   const size_t bytes = LoggedBytes(header);
   LogRoom room;
-  LogBatch* batch = nullptr;
+  Copy copy;
   {
     MutexLock lock(mu_);
     PARAMO_RETURN_IF_ERROR(failure_);
@@ -104,8 +112,13 @@ absl::StatusOr<bool> Log::Append(const RecordHeader& header,
       Lsn& released = released_[header.shard];
       released = std::min(released, header.lsn);
     }
-    batch = &BatchToFill();
+    LogBatch* batch = &BatchToFill();
     room = batch->Reserve(header);
+    copy = {batch, batch->bytes(), batch->records_crc()};
+    copies_.push_back(&copy);
+    ++batch->copying;
+    // The first record sets the writer's timer.
+    if (batch->records().size() == 1) work_.NotifyOne();
     if (level == Durability::kSynced) {
       const bool is_left = Together::Leave(this, [this] {
         MutexLock lock(mu_);
@@ -115,15 +128,13 @@ absl::StatusOr<bool> Log::Append(const RecordHeader& header,
     }
     if (bytes <= kCopyLockedBytesMax) {
       CopyRecord(header, payload, room);
-      return OnCopied(*batch);
+      return OnCopied(copy);
     }
-    ++batch->copying;
   }
   // The writer waits for `copying`, so the batch stays until it is done.
   CopyRecord(header, payload, room);
   MutexLock lock(mu_);
-  if (--batch->copying == 0) copied_.NotifyOne();
-  return OnCopied(*batch);
+  return OnCopied(copy);
 }
 
 absl::Status Log::SyncAppended() {

@@ -109,12 +109,7 @@ std::unique_ptr<LogBatch> Log::TakeBatch() {
   writing_bytes_ = batch->bytes();
   writing_is_kept_ = batch->is_kept();
   file_end_ += writing_bytes_;
-  taken_ = batch.get();
   while (batch->copying > 0) copied_.Wait(mu_);
-  taken_ = nullptr;
-  // Nobody did, if all of it came while the batch before was copied into; and
-  // what comes behind it counts on that.
-  batch->Keep();
   return batch;
 }
 

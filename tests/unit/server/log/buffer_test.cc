@@ -87,7 +87,27 @@ TEST_F(LogBufferTest, NothingIsKeptBehindWhatIsStillCopied) {
   disk_.Go();
 }
 
-// They were not kept when they came, and nobody comes to say that they are.
+TEST_F(LogBufferTest, RecordsThatAreCopiedAtOnceNeedNoWrite) {
+  LogOptions options = Options(disk_);
+  options.kept_bytes = kLogKeptBytes;
+  auto log = Start(options);
+  disk_.Hold();
+  std::vector<ShardEnd> shards = {ShardEnd(0), ShardEnd(1), ShardEnd(2)};
+  std::vector<std::jthread> threads;
+  for (ShardEnd& shard : shards) {
+    threads.emplace_back([&log, &shard] {
+      for (int i = 0; i < 30; ++i) {
+        EXPECT_TRUE(shard.Append(*log, i % 3 == 0 ? 100 : 600'000).ok());
+        EXPECT_EQ(shard.kept, shard.lsn);
+      }
+    });
+  }
+  threads.clear();
+  auto recovery = AfterKill();
+  for (const ShardEnd& shard : shards) ExpectWhole(*recovery, shard);
+  disk_.Go();
+}
+
 TEST_F(LogBufferTest, WhatCameDuringACopyIsKeptBeforeWhatComesBehindIt) {
   constexpr size_t kSize = size_t{12} << 20;  // asks for no sync
   auto log = Start(WithRoomForMuch());
