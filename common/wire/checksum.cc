@@ -2,8 +2,11 @@
 
 #include <algorithm>
 #include <cstring>
+#include <memory>
+#include <vector>
 
 #include "common/hash/crc32c.h"
+#include "common/mem/buffer.h"
 #include "common/wire/layout.h"
 
 namespace paramo::wire {
@@ -47,7 +50,9 @@ uint32_t CrcOfRange(const Rope& rope, ByteRange range, uint32_t crc) {
 
 uint32_t SumUp(Rope& rope, size_t size) {
   constexpr size_t kEvery = Rope::kSumEvery;
-  if (size < 2 * kEvery) return Read(rope, {0, size}, 0);
+  if (size < 2 * kEvery || rope.sums().size() > size / kEvery) {
+    return CrcOfRange(rope, {0, size}, 0);
+  }
   auto sums = std::make_shared<std::vector<uint32_t>>(size / kEvery + 1);
   uint32_t crc = 0;
   size_t at = 0;
@@ -73,6 +78,23 @@ uint32_t SumUp(Rope& rope, size_t size) {
   }
   rope.set_sums(std::move(sums));
   return crc;
+}
+
+Rope CopyAndSum(Piece bytes) {
+  constexpr size_t kEvery = Rope::kSumEvery;
+  constexpr size_t kPartBytes = 96 * kEvery;
+  auto copy = std::make_shared<Buffer>(bytes.size);
+  auto sums = std::make_shared<std::vector<uint32_t>>(bytes.size / kEvery + 1);
+  for (size_t at = 0; at < bytes.size; at += kPartBytes) {
+    const size_t size = std::min(kPartBytes, bytes.size - at);
+    uint32_t* sum = sums->data() + at / kEvery;
+    std::memcpy(copy->data() + at, bytes.data + at, size);
+    Crc32cRunning(copy->data() + at, kEvery, size / kEvery, *sum, sum + 1);
+  }
+  const Piece piece = {copy->data(), bytes.size};
+  Rope rope({piece}, std::move(copy), bytes.size);
+  rope.set_sums(std::move(sums));
+  return rope;
 }
 
 void BlockCrc::AddPart(ByteRange part, uint32_t crc) {

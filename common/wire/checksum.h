@@ -14,8 +14,13 @@ namespace paramo::wire {
 // no more than Rope::kSumEvery bytes are read at each end of the range.
 uint32_t CrcOfRange(const Rope& rope, ByteRange range, uint32_t crc);
 
-// CRC-32C of the first `size` bytes; leaves running sums with the rope.
+// CRC-32C of the first `size` bytes; leaves running sums with the rope, unless
+// it has them.
 uint32_t SumUp(Rope& rope, size_t size);
+
+// Returns a copy of `bytes` with its running sums, which are taken from each
+// part of the copy while that part is in the cache.
+Rope CopyAndSum(Piece bytes);
 
 // Puts the CRC-32C of a block together from those of some of its parts, which
 // are not read again, and from what lies between them.

@@ -219,7 +219,8 @@ Message ReplyWriter::Take(absl::Span<SectionReply> push,
     bool answered = pull[i].header.code == 0;
     size_t body = BodyBytes(pull[i], answered, values_[i].size);
     total += 1 + VarintBytes(body) + body;
-    if (answered) {
+    // A shard may have summed its rows while they were in the cache.
+    if (answered && pull[i].header.crc32c == 0) {
       pull[i].header.crc32c = Crc32c(values(i), values_[i].size);
     }
   }

@@ -8,6 +8,7 @@
 #include "common/base/status.h"
 #include "common/mem/buffer.h"
 #include "common/transport/shm/shm_lanes.h"
+#include "common/wire/checksum.h"
 #include "common/wire/envelope.h"
 #include "common/wire/reply.h"
 #include "common/wire/seal.h"
@@ -66,16 +67,6 @@ class ShmReplySink final : public ReplySink {
   const wire::ShmRequest request_;
 };
 
-// From here on nobody else can write to what is looked at.
-Rope CopyOf(const ShmLane& lane, const wire::ShmRequest& request) {
-  auto copy = std::make_shared<Buffer>(request.bytes);
-  std::memcpy(copy->data(), lane.memory->data() + request.offset,
-              request.bytes);
-  Rope::Pieces pieces;
-  pieces.push_back({copy->data(), copy->size()});
-  return Rope(std::move(pieces), std::move(copy), request.bytes);
-}
-
 }  // namespace
 
 void ShmReceiver::End() {
@@ -99,7 +90,9 @@ absl::Status ShmReceiver::Fetch(Rope& message,
       !IsWithin(request->reply_offset, request->reply_bytes, *lane_))
     return absl::InvalidArgumentError(
         "the request names bytes outside its lane of shared memory");
-  message = CopyOf(*lane_, *request);
+  // From here on nobody else can write to what is looked at.
+  message = wire::CopyAndSum(
+      {lane_->memory->data() + request->offset, request->bytes});
   lane_->counters.bytes_in.Add(request->bytes);
   if (wire::TakeSeal(message) != wire::SealState::kIntact ||
       wire::PeekId(message) != request->id)

@@ -3,10 +3,12 @@
 #include <algorithm>
 #include <limits>
 #include <numeric>
+#include <span>
 #include <utility>
 
 #include "common/base/fault_point.h"
 #include "common/base/together.h"
+#include "common/hash/crc32c.h"
 #include "common/mem/prefetch.h"
 #include "server/service/requests/helpers.h"
 #include "server/service/requests/plan.h"
@@ -37,11 +39,20 @@ constexpr size_t kHelpedColdBytesMin = kHelpedBytesMin / 4;
 ServedSection::ServedSection() : SectionTask(&ServedSection::Begin) {
   defers_rounds = true;
   done = [](SectionTask* task) {
+    auto* section = static_cast<ServedSection*>(task);
+    section->SumRows();
     // The request's pulls may wait for a round that needs this memory.
     task->data.reset();
     task->parts.clear();  // while they are in the cache
-    static_cast<ServedSection*>(task)->request->TaskDone();
+    section->request->TaskDone();
   };
+}
+
+// On the thread that has the rows in its cache.
+void ServedSection::SumRows() {
+  if (pulled_bytes == 0 || reply.header.code != 0) return;
+  reply.header.crc32c =
+      Crc32c(out, header().is_refresh() ? out_bytes : pulled_bytes);
 }
 
 void ServedSection::Begin(StrandTask* task) {
@@ -94,13 +105,21 @@ void ServedRequest::Run(std::shared_ptr<ServedRequest> self, Helpers* helpers) {
         out = values + reinterpret_cast<uintptr_t>(out);
       }
       task.out = values;
+      if (pull[i].count == 1) task.pulled_bytes = pull_bytes[i];
     }
   }
   GroupByShard();
   next_part_.store(0, std::memory_order_relaxed);
-  const size_t wanted = HelpersWanted();
+  const size_t worth = helpers_ == nullptr ? 0 : HelpersWanted();
+  const bool hands_over = MayHandOver(worth);
+  const size_t wanted =
+      hands_over || part_count_ == 0 ? 0 : std::min(worth, part_count_ - 1);
   left_.store(tasks.size() + wanted + 1, std::memory_order_relaxed);
   if (health != nullptr) health->Begin(*this, health_entry_);
+  if (hands_over) {
+    HandOver();
+    return TaskDone();
+  }
   const auto help = [this] {
     Submit();
     TaskDone();
@@ -120,18 +139,41 @@ void ServedRequest::Run(std::shared_ptr<ServedRequest> self, Helpers* helpers) {
   TaskDone();
 }
 
-// One shard is one thread's work; a helper that takes it would leave this one
-// free to read request after request.
+// The number of threads that the request's work is worth.
 size_t ServedRequest::HelpersWanted() const {
-  if (helpers_ == nullptr || part_count_ <= 1) return 0;
   size_t bytes =
       std::accumulate(pull_bytes.begin(), pull_bytes.end(), received_bytes);
   for (const ServedSection& task : tasks) {
     if (task.header().end_of_clock())
       bytes += task.shard->round_hints().due_bytes();
   }
-  return std::min(part_count_ - 1, bytes / (may_be_cold ? kHelpedColdBytesMin
-                                                        : kHelpedBytesMin));
+  return bytes / (may_be_cold ? kHelpedColdBytesMin : kHelpedBytesMin);
+}
+
+// Only idle helpers take whole requests, so this thread cannot read requests
+// faster than the server runs them.
+bool ServedRequest::MayHandOver(size_t helpers_wanted) const {
+  return part_count_ > 0 && helpers_wanted >= part_count_ &&
+         helpers_->are_many() && helpers_->idle() >= part_count_;
+}
+
+// Leaves this thread free for the connection's next request. The tasks enter
+// their strands here, which keeps the order of the requests.
+void ServedRequest::HandOver() {
+  for (ServedSection* next : std::span(parts_).first(part_count_)) {
+    while (next != nullptr) {
+      Shard* const shard = next->shard;
+      const bool is_claimed = shard->strand().TryClaim();
+      while (next != nullptr && next->shard == shard) {
+        shard->Submit(std::exchange(next, next->next_in_part));
+      }
+      const auto drain = [shard] {
+        const Together together;
+        shard->strand().Drain();
+      };
+      if (is_claimed && !helpers_->Call(drain)) drain();
+    }
+  }
 }
 
 // Sections arrive table by table. Running them shard by shard keeps a shard's

@@ -25,9 +25,11 @@ struct ServedSection : SectionTask {
   ServedSection();
   ServedRequest* request = nullptr;
   ServedSection* next_in_part = nullptr;
+  size_t pulled_bytes = 0;  // at `out`; 0 if the section was split
 
  private:
   static void Begin(StrandTask* task);
+  void SumRows();
   bool begun_ = false;  // what has waited since, for rows say, begins again
 };
 
@@ -88,6 +90,8 @@ class ServedRequest {
  private:
   void GroupByShard();
   size_t HelpersWanted() const;
+  bool MayHandOver(size_t helpers_wanted) const;
+  void HandOver();
   void Submit();
   void Send();
   void FinishRounds();

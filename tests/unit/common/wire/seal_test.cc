@@ -137,6 +137,23 @@ TEST(SealTest, ALongMessageIsSummedUpHoweverItIsCut) {
   }
 }
 
+TEST(SealTest, ACopyComesWithTheSumsThatItsSealNeeds) {
+  for (const size_t size : {0, 507, 1019, 1024, 49'147, 49'152, 150'001}) {
+    const std::string bytes = RandomBytes(size);
+    std::string sealed = Sealed(bytes, "");
+    const Piece piece = {reinterpret_cast<const uint8_t*>(sealed.data()),
+                         sealed.size()};
+    Rope copy = CopyAndSum(piece);
+    sealed[size / 2] ^= 1;
+    Rope damaged = CopyAndSum(piece);
+    EXPECT_NE(TakeSeal(damaged), SealState::kIntact) << size;
+    ASSERT_EQ(TakeSeal(copy), SealState::kIntact) << size;
+    EXPECT_EQ(copy.Flatten(), bytes);
+    EXPECT_EQ(CrcOfRange(copy, {size / 3, size / 2}, 7),
+              Crc32c(bytes.data() + size / 3, size / 2, 7));
+  }
+}
+
 TEST(SealTest, AnyFlippedByteOfALongMessageIsFound) {
   const std::string sealed = Sealed(RandomBytes(3000), "");
   for (size_t at = 0; at < sealed.size() - kSealBytes; ++at) {
