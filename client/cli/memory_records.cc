@@ -6,6 +6,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
+#include "common/health/disk_pace.h"
 #include "common/health/miss_check.h"
 #include "common/health/server_traffic.h"
 #include "common/health/shard_health.h"
@@ -121,11 +122,12 @@ std::string TableSummaryText(const v1::ClusterState& state,
         return process == nullptr ? !IsRetired(server) : !process->status.ok();
       });
   const std::string misses = health::DescribeMisses(processes);
+  const std::string disks = health::DescribeDiskPace(processes);
   return absl::StrCat(
       "\n", largest,
       LeaderText(state, processes, &health::TableUse::bytes_per_second,
                  "busiest", "/s"),
-      misses, misses.empty() ? "" : "\n",
+      misses, misses.empty() ? "" : "\n", disks, disks.empty() ? "" : "\n",
       is_partial ? "the tables' figures lack the servers that are down or sent "
                    "no metrics\n"
                  : "");

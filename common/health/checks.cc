@@ -13,6 +13,7 @@
 #include "absl/strings/str_format.h"
 #include "common/base/log.h"
 #include "common/health/date_check.h"
+#include "common/health/disk_pace.h"
 #include "common/health/findings.h"
 #include "common/health/job_check.h"
 #include "common/health/limit_check.h"
@@ -561,6 +562,7 @@ std::vector<Check> AllChecks() {
       {"disk speed", {"ParamoDiskSlow"}, DiskSpeed},
       {"table load", {"ParamoTableCrowdsServer"}, TableCrowding},
       {"evicted rows", {}, EvictedRows},
+      {"disk pace", {}, DiskPace},
       {"requests", {"ParamoRequestsFailing"}, Requests},
       {"background work", {"ParamoWorkStalled"}, BackgroundWork},
       {"damage", {"ParamoReplicasDamaged"}, Damage},

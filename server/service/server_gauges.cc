@@ -45,6 +45,9 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
   gauge("paramo_miss_time_share",
         "Share of the last seconds in which evicted rows kept the server busy",
         [&] { return storage.misses().share(); });
+  gauge("paramo_disk_wait_share",
+        "Share of the last seconds in which pushes waited for the disk",
+        [&] { return storage.disk_waits().share(); });
   gauge("paramo_dirty_rows", "Rows that the store does not have yet", [&] {
     return static_cast<double>(storage.write_behind().Stats().dirty_rows);
   });

@@ -1,12 +1,11 @@
 // Measures the share of the time in which evicted rows keep a server busy.
 #pragma once
 
-#include <atomic>
-#include <cmath>
 #include <cstdint>
 #include <utility>
 
 #include "absl/time/time.h"
+#include "server/service/storage/recent_share.h"
 
 namespace paramo {
 
@@ -20,21 +19,16 @@ class MissWatch {
     const bool has_misses =
         std::exchange(rows_fetched_, rows_fetched) != rows_fetched;
     since_miss_ = has_misses ? absl::ZeroDuration() : since_miss_ + elapsed;
-    is_busy = is_busy && since_miss_ < absl::Seconds(1);
-    const double kept = std::exp(-absl::FDivDuration(elapsed, kMemory));
-    share_.store(share() * kept + (is_busy ? 1 - kept : 0),
-                 std::memory_order_relaxed);
+    share_.Add(is_busy && since_miss_ < absl::Seconds(1) ? 1 : 0, elapsed);
   }
 
   // From 0 to 1, over about the last five seconds.
-  double share() const { return share_.load(std::memory_order_relaxed); }
+  double share() const { return share_.value(); }
 
  private:
-  static constexpr absl::Duration kMemory = absl::Seconds(5);
-
   uint64_t rows_fetched_ = 0;
   absl::Duration since_miss_ = absl::InfiniteDuration();
-  std::atomic<double> share_{0};  // relaxed: it orders nothing
+  RecentShare share_;
 };
 
 }  // namespace paramo

@@ -243,6 +243,7 @@ absl::Status ServerStorage::StartWatching() {
                               .memory = row_memory_,
                               .memory_plan = memory_plan_,
                               .misses = misses_,
+                              .disk_waits = disk_waits_,
                               .held = context_.held,
                               .pacer = context_.pacer,
                               .rebuilds = rebuilds_,

@@ -72,6 +72,7 @@ class ServerStorage {
   const PushPacer& pacer() const { return context_.pacer; }
   RowMemory& row_memory() { return row_memory_; }
   const MissWatch& misses() const { return misses_; }
+  const DiskWatch& disk_waits() const { return disk_waits_; }
   RebuildLimiter& rebuilds() { return rebuilds_; }
   // Null in a new directory until Adopt.
   ServerLog* log() { return log_.get(); }
@@ -114,6 +115,7 @@ class ServerStorage {
   StartupProgress progress_;
   const MemoryPlan memory_plan_;
   MissWatch misses_;
+  DiskWatch disk_waits_;
   RowMemory row_memory_;
   RebuildLimiter rebuilds_{context_.clock};
   std::unique_ptr<DataDir> data_dir_;

@@ -76,6 +76,7 @@ bool StorageMonitor::Sample(absl::Duration elapsed) {
       context_.counters.fetches_running.load(std::memory_order_relaxed) > 0;
   context_.misses.Sample(fetches || of_evicted > 0,
                          context_.counters.rows_fetched.Value(), elapsed);
+  context_.disk_waits.Sample(budget_.pressure() > 0, log, elapsed);
   const double target = std::min(1.0, std::max(budget_.pressure(), of_evicted));
   const double seconds = target > pressure_ ? kRiseSeconds : kFallSeconds;
   pressure_ = target + (pressure_ - target) *

@@ -12,6 +12,7 @@
 #include "server/service/peers/copy_meter.h"
 #include "server/service/peers/rebuild_limiter.h"
 #include "server/service/requests/push_pacer.h"
+#include "server/service/storage/disk_watch.h"
 #include "server/service/storage/log_budget.h"
 #include "server/service/storage/miss_watch.h"
 #include "server/shard/counters.h"
@@ -40,6 +41,7 @@ class StorageMonitor {
     RowMemory& memory;
     MemoryPlan memory_plan;
     MissWatch& misses;
+    DiskWatch& disk_waits;
     const Budget& held;  // requests, and the open rounds that flushes rewrite
     PushPacer& pacer;
     RebuildLimiter& rebuilds;

@@ -9,6 +9,7 @@
 
 #include "common/base/random.h"
 #include "server/service/storage/derived_sizes.h"
+#include "server/service/storage/disk_watch.h"
 #include "server/service/storage/miss_watch.h"
 #include "server/service/storage/process_memory.h"
 
@@ -185,6 +186,23 @@ TEST(MissWatchTest, AnUploadOfNewKeysHasNoMisses) {
     watch.Sample(i % 4 != 0, i, absl::Milliseconds(100));
   }
   EXPECT_NEAR(watch.share(), 0.75, 0.02);
+}
+
+TEST(DiskWatchTest, CountsWaitsOnlyWhileTheLogsWritesTakeMostOfTheTime) {
+  const auto share = [](bool is_paced, size_t buffered, double in_disk) {
+    DiskWatch watch;
+    LogStats log;
+    log.buffered_bytes = buffered;
+    for (int i = 0; i < 1000; ++i) {
+      log.write_ns += static_cast<uint64_t>(in_disk * 1e8);
+      watch.Sample(is_paced, log, absl::Milliseconds(100));
+    }
+    return watch.share();
+  };
+  EXPECT_NEAR(share(true, 0, 0.9), 1, 0.01);
+  EXPECT_NEAR(share(false, kLogKeptBytes, 0.9), 1, 0.01);
+  EXPECT_EQ(share(false, kLogWriteBytes, 0.9), 0);
+  EXPECT_EQ(share(true, kLogKeptBytes, 0.2), 0);
 }
 
 TEST(MemoryPlanTest, BuffersAreAsLargeAsInRelease030) {
