@@ -359,9 +359,21 @@ Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
   return Push(pushes, pulls, *std::move(session), rest);
 }
 
+// A caller that polled would also read the transfer threads' sockets.
+void Core::LeaveReadingToTransfers(Call& call) {
+  if (auto* pull = std::get_if<Promise<Status>>(&call.promise)) {
+    pull->state_->arrivals = nullptr;
+  }
+  if (auto* push = std::get_if<Promise<Result<PushAck>>>(&call.promise)) {
+    push->state_->arrivals = nullptr;
+  }
+  if (call.pull_promise) call.pull_promise->state_->arrivals = nullptr;
+}
+
 uint64_t Core::Start(std::shared_ptr<Call> call, bool end_of_clock) {
   const std::shared_ptr<const ShardMap> map = view_->map();
   MakeParcels({map->shard_count(), end_of_clock}, *call);
+  if (call->bytes >= kLargeCallBytes) LeaveReadingToTransfers(*call);
   // If it is closed, the Delivery cancels the call and sends nothing.
   const UseCount::Use use(callers_);
   uint64_t number = 0;
@@ -428,9 +440,14 @@ ClusterStats Core::stats() {
   {
     MutexLock lock(channels_mu_);
     for (const auto& [address, lanes] : channels_) {
-      const DataChannel::ShmStats shm = lanes.bulk->shm_stats();
-      stats.shm_bytes += shm.bytes;
-      stats.shm_full += shm.full;
+      const auto add = [&stats](const DataChannel::ShmStats& shm) {
+        stats.shm_bytes += shm.bytes;
+        stats.shm_full += shm.full;
+      };
+      add(lanes.bulk->shm_stats());
+      for (const auto& [connection, channel] : lanes.transfer) {
+        add(channel->shm_stats());
+      }
     }
   }
   MutexLock lock(mu_);
@@ -472,7 +489,11 @@ void Core::Perform(Effects& effects) {
   // Callbacks run after all requests are written, because one may wait for
   // that.
   for (Outgoing& out : effects.send) {
-    if (!is_closing_ || !CancelIfUnsafe(out)) Send(out);
+    if (out.connection != kOrdinaryConnection) {
+      HandOver(std::move(out));
+      continue;
+    }
+    if (!is_closing_ || !CancelIfUnsafe(out)) Send(out, OrdinaryChannel(out));
     MutexLock lock(mu_);
     const size_t done = effects.done.size();
     delivery_.OnWritten(std::move(out), effects);
@@ -497,10 +518,13 @@ void Core::Perform(Effects& effects) {
   reported_.NotifyAll();
 }
 
-void Core::Send(const Outgoing& out) {
-  if (out.call->is_push) FaultPoint("client.push.encoding");
+DataChannel& Core::OrdinaryChannel(const Outgoing& out) {
   Lanes& lanes = LanesTo(out.address);
-  DataChannel& channel = IsBulk(out) ? *lanes.bulk : *lanes.small;
+  return IsBulk(out) ? *lanes.bulk : *lanes.small;
+}
+
+void Core::Send(const Outgoing& out, DataChannel& channel) {
+  if (out.call->is_push) FaultPoint("client.push.encoding");
   const uint64_t id = channel.NextId();
   const size_t reply_bytes = ReplyBytes(out);
   Message message = WriteRequest(out, id, view_->map()->cluster_id(),
@@ -509,10 +533,16 @@ void Core::Send(const Outgoing& out) {
                                  });
   bytes_sent_.fetch_add(MessageBytes(message), std::memory_order_relaxed);
   // Two words: a std::function asks for no memory for them.
-  channel.Send(id, std::move(message), out.timeout,
-               [this, flight = out.flight](absl::StatusOr<Rope> reply) {
-                 OnDone(flight, std::move(reply));
-               });
+  const auto done = [this, flight = out.flight](absl::StatusOr<Rope> reply) {
+    OnDone(flight, std::move(reply));
+  };
+  DataChannel::Sent sent;
+  if (out.connection != kOrdinaryConnection) {
+    sent = [this, flight = out.flight](size_t shared_bytes) {
+      OnSent(flight, shared_bytes);
+    };
+  }
+  channel.Send(id, std::move(message), out.timeout, done, std::move(sent));
 }
 
 void Core::OnDone(uint64_t flight, absl::StatusOr<Rope> reply) {

@@ -2,6 +2,7 @@
 //
 //   caller's thread     Start -> WriteRequest -> DataChannel::Send
 //   executor thread     reply -> Claim -> ReadReply -> OnReply -> future
+//   transfer threads    both of these for large calls, after Start
 //   timer thread        Delivery::Tick: retries, deadlines, "still waiting"
 //   view thread         newer shard maps -> Delivery::OnMap
 #pragma once
@@ -49,6 +50,10 @@ class Announcer;
 class ClientLog;
 class ReachReporter;
 class SessionKeeper;
+
+// The transfer threads of a process that shares `cores` among `workers`.
+int CountTransferThreads(int cores, int workers);
+int DefaultTransferThreads();
 
 // What is said about a call besides its parts.
 struct CallOptions {
@@ -156,9 +161,8 @@ class Core final : public internal::CallOwner,
   }
   Clock& clock() { return clock_; }
   void Log(const std::string& line) const;
-  // Where callers read their answers; null where several threads do it for
-  // them.
-  Arrivals* arrivals() { return options_.threads == 1 ? this : nullptr; }
+  // Where callers read their answers.
+  Arrivals* arrivals() { return this; }
 
   static Table MakeTable(std::shared_ptr<const TableHandle> handle) {
     return Table(std::move(handle));
@@ -169,10 +173,12 @@ class Core final : public internal::CallOwner,
 
  private:
   // The connections to one server: big messages do not stand in front of
-  // small ones. Fixed once they are there.
+  // small ones. Each is fixed once it is there.
   struct Lanes {
     std::unique_ptr<DataChannel> small;
     std::unique_ptr<DataChannel> bulk;
+    // By Outgoing::connection. Guarded by channels_mu_.
+    std::map<uint32_t, std::unique_ptr<DataChannel>> transfer;
   };
 
   explicit Core(ConnectOptions options);
@@ -189,6 +195,7 @@ class Core final : public internal::CallOwner,
                      const CallOptions& options, Call& call);
   Status AddPart(const PullPart& in, const std::string& codec, Call& call);
   Status AddPart(const PushPart& in, const std::string& codec, Call& call);
+  static void LeaveReadingToTransfers(Call& call);
   // Returns the call's number.
   uint64_t Start(std::shared_ptr<Call> call, bool end_of_clock);
 
@@ -206,17 +213,26 @@ class Core final : public internal::CallOwner,
   void Step(absl::FunctionRef<void(absl::Duration now, Effects&)> step);
   void Collect(Effects& effects) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Perform(Effects& effects);
-  void Send(const Outgoing& out);
+  DataChannel& OrdinaryChannel(const Outgoing& out);
+  void Send(const Outgoing& out, DataChannel& channel);
   bool ReadUntil(const std::function<bool()>& ready,
                  std::chrono::milliseconds timeout) override;
   void Announce() override;
   void OnDone(uint64_t flight, absl::StatusOr<Rope> reply);
   void RunTimer();
 
+  // core_transfer.cc
+  void SetSlack(absl::Duration slack);
+  DataChannel& TransferChannel(std::string_view address, uint32_t connection);
+  void HandOver(Outgoing out);
+  void Transfer(Outgoing out, DataChannel& channel);
+  void OnSent(uint64_t flight, size_t shared_bytes);
+
   absl::Status WaitForShards();
   void AskStartingServers();
   Lanes& LanesTo(std::string_view address);
-  std::unique_ptr<DataChannel> MakeChannel(const std::string& address,
+  std::unique_ptr<DataChannel> MakeChannel(ClientExecutor& executor,
+                                           const std::string& address,
                                            const char* lane, bool shm);
 
   const ConnectOptions options_;
@@ -253,6 +269,9 @@ class Core final : public internal::CallOwner,
   Mutex channels_mu_;
   std::map<std::string, Lanes, std::less<>> channels_
       ABSL_GUARDED_BY(channels_mu_);
+  // The first large call starts these threads.
+  std::unique_ptr<ClientExecutor> transfers_ ABSL_GUARDED_BY(channels_mu_);
+  absl::Duration slack_ ABSL_GUARDED_BY(channels_mu_);  // of both executors
 
   Mutex session_mu_;
   CondVar opened_;  // or not, and another may try

@@ -21,7 +21,9 @@ namespace {
 // The waits here are rare and short, so they poll, and calls signal nothing.
 constexpr absl::Duration kClosePoll = absl::Microseconds(200);
 
+// A transfer thread may not yet have written a parcel that is in flight.
 bool HasUnsentParcel(const Call& call) {
+  if (call.bytes >= kLargeCallBytes || call.is_transferred) return true;
   return std::ranges::any_of(call.progress, [](const Progress& progress) {
     return progress.state != ParcelState::kInFlight &&
            progress.state != ParcelState::kAnswering &&
@@ -197,17 +199,21 @@ void Core::Close() {
   for (auto& entry : channels) {
     entry.second.small->Close();
     entry.second.bulk->Close();
+    for (auto& [connection, channel] : entry.second.transfer) channel->Close();
   }
   // A snapshot warns of a half-applied push only while shards keep the
   // session's responses.
   if (settled) control_->CloseSession(session->id());
   channels.clear();
+  std::unique_ptr<ClientExecutor> transfers;
   {
     // A last response may have opened another one.
     MutexLock lock(channels_mu_);
     channels.swap(channels_);
+    transfers.swap(transfers_);
   }
   channels.clear();
+  transfers.reset();
   announcer_.reset();
   executor_.reset();
   control_->outage_wait()->Set(absl::ZeroDuration(), {});

@@ -96,8 +96,8 @@ ConnectOptions WithoutLog(ConnectOptions options) {
 Core::Core(ConnectOptions options)
     : options_(WithoutLog(options)),
       log_(std::make_unique<ClientLog>(std::move(options.log))),
-      executor_(std::make_unique<ClientExecutor>(options_.threads)),
-      delivery_(MakeRandomId()),
+      executor_(std::make_unique<ClientExecutor>(/*threads=*/1)),
+      delivery_(MakeRandomId(), options_.threads),
       timer_until_(absl::InfiniteDuration()) {}
 
 Result<std::shared_ptr<Core>> Core::Connect(ConnectOptions options) {
@@ -113,12 +113,16 @@ Result<std::shared_ptr<Core>> Core::Connect(ConnectOptions options) {
   }
   auto addresses = ParseAddressList(options.addresses);
   if (!addresses.ok()) return FromAbsl(addresses.status(), "connect");
-  if (options.threads < 1 || options.threads > kThreadsMax ||
-      options.timeout.count() <= 0 || options.deadline.count() <= 0) {
+  if (options.threads < 0 || options.threads > kThreadsMax) {
     return Status(Code::kInvalidArgument,
-                  "ConnectOptions: threads must be 1 to 64, timeout and "
-                  "deadline above 0");
+                  absl::StrCat("threads is ", options.threads, "; use 1 to ",
+                               kThreadsMax, ", or 0 to follow the cores"));
   }
+  if (options.timeout.count() <= 0 || options.deadline.count() <= 0) {
+    return Status(Code::kInvalidArgument,
+                  "ConnectOptions: timeout and deadline must be above 0");
+  }
+  if (options.threads == 0) options.threads = DefaultTransferThreads();
   const char* tls_dir = std::getenv("PARAMO_TLS_DIR");
   const auto credentials = tls::Credentials::Open(
       options.tls_dir.value_or(tls_dir == nullptr ? "" : tls_dir));
@@ -141,7 +145,7 @@ Result<std::shared_ptr<Core>> Core::Connect(ConnectOptions options) {
   view.log = log;
   view.on_map = [self](std::shared_ptr<const ShardMap> map) {
     const absl::Duration slack = FailureSlack(map->failure_timeout_ms());
-    self->executor_->SetSlack(slack);
+    self->SetSlack(slack);
     self->control_->set_slack(slack);
     self->Step([&](absl::Duration now, Effects& effects) {
       self->mu_.AssertHeld();
@@ -279,12 +283,13 @@ Core::Lanes& Core::LanesTo(std::string_view address) {
   if (found != channels_.end()) return found->second;
   const std::string name(address);
   Lanes& lanes = channels_[name];
-  lanes.small = MakeChannel(name, "small", /*shm=*/false);
-  lanes.bulk = MakeChannel(name, "bulk", options_.shm);
+  lanes.small = MakeChannel(*executor_, name, "small", /*shm=*/false);
+  lanes.bulk = MakeChannel(*executor_, name, "bulk", options_.shm);
   return lanes;
 }
 
-std::unique_ptr<DataChannel> Core::MakeChannel(const std::string& address,
+std::unique_ptr<DataChannel> Core::MakeChannel(ClientExecutor& executor,
+                                               const std::string& address,
                                                const char* lane, bool shm) {
   DataChannel::Options options;
   options.shm = shm;
@@ -304,7 +309,7 @@ std::unique_ptr<DataChannel> Core::MakeChannel(const std::string& address,
   options.probe = [cluster_id = hello.cluster_id](uint64_t id) {
     return EmptyRequest(id, cluster_id);
   };
-  return std::make_unique<DataChannel>(*executor_, std::move(options));
+  return std::make_unique<DataChannel>(executor, std::move(options));
 }
 
 }  // namespace paramo::client

@@ -176,6 +176,7 @@ struct Call {
   absl::Duration start;
   absl::Duration deadline;
   bool is_push = false;       // has at least one push parcel
+  size_t bytes = 0;           // of all parcels
   bool is_admitted = false;   // as in PushOptions
   bool repeats_step = false;  // see EndedSteps
   // As in StepOptions.
@@ -200,6 +201,7 @@ struct Call {
   // Session::taken() once all its pushes are numbered. A snapshot uses it to
   // include the call on all shards or on none.
   uint32_t colour = 0;
+  bool is_transferred = false;     // uses the transfer connections
   std::vector<Progress> progress;  // [parcels]
   size_t open = 0;                 // parcels not settled
   int busy = 0;                    // threads in the caller's memory

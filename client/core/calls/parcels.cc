@@ -202,6 +202,7 @@ void MakeParcels(const ParcelOptions& options, Call& call) {
     }
     first = ends[shard];
   }
+  for (const Parcel& parcel : call.parcels) call.bytes += parcel.bytes;
 }
 
 }  // namespace paramo::client

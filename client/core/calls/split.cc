@@ -6,6 +6,7 @@
 #include <numeric>
 #include <utility>
 
+#include "absl/container/fixed_array.h"
 #include "common/routing/routing.h"
 
 namespace paramo::client {
@@ -134,7 +135,8 @@ void SortMany(TableId table, uint32_t shard_count, Entries& entries) {
 template <typename KeyAt>
 Split SplitBy(TableId table, uint32_t n, uint32_t shard_count,
               const KeyAt& key_at) {
-  absl::InlinedVector<Entry, 2 * Split::kFewKeys> memory(size_t{2} * n);
+  // Unlike a vector, it is not cleared.
+  absl::FixedArray<Entry, 2 * Split::kFewKeys> memory(size_t{2} * n);
   Entries entries = {{memory.data(), n}, {memory.data() + n, n}};
   bool ascending = true;
   for (uint32_t i = 0; i < n; ++i) {

@@ -14,6 +14,11 @@ namespace {
 constexpr absl::Duration kLogAfter = absl::Seconds(5);
 constexpr absl::Duration kLogEvery = absl::Seconds(10);
 
+bool IsLargePush(const Call& call) {
+  return call.is_push && call.session != nullptr &&
+         call.bytes >= kLargeCallBytes;
+}
+
 }  // namespace
 
 void Delivery::Start(std::shared_ptr<Call> call, absl::Duration now,
@@ -25,6 +30,7 @@ void Delivery::Start(std::shared_ptr<Call> call, absl::Duration now,
   call->next_log = call->filler ? absl::InfiniteDuration() : now + kLogAfter;
   (call->filler ? fillers_ : live_).emplace(call->number, call);
   WakeBy(*call, std::min(call->deadline, call->next_log));
+  ChooseConnections(*call);
   if (shut_down_) {
     GiveUp(call, absl::CancelledError("the cluster handle is being destroyed"),
            now, effects);
@@ -42,13 +48,47 @@ void Delivery::Start(std::shared_ptr<Call> call, absl::Duration now,
   FinishIfDone(call, effects);
 }
 
+void Delivery::ChooseConnections(Call& call) const {
+  if (IsLargePush(call)) ++call.session->large_pushes();
+  const bool follows = call.is_push && !call.filler &&
+                       call.session != nullptr &&
+                       call.session->large_pushes() > 0;
+  call.is_transferred =
+      transfer_threads_ > 0 && (call.bytes >= kLargeCallBytes || follows);
+}
+
+// The servers share the threads, and a server's shards take turns on its
+// connections.
+void Delivery::UpdateRoutes() {
+  std::vector<uint32_t> shards(map_->servers().size());
+  std::vector<uint32_t> ranks(map_->shard_count());
+  uint32_t servers = 0;
+  for (ShardId shard = 0; shard < ranks.size(); ++shard) {
+    const uint32_t server = map_->shard(shard).server_index;
+    if (server == ShardMap::kNoServer) continue;
+    ranks[shard] = shards[server]++;
+    servers += ranks[shard] == 0 ? 1 : 0;
+  }
+  routes_.assign(ranks.size(), {});
+  for (ShardId shard = 0; shard < ranks.size(); ++shard) {
+    if (map_->shard(shard).server_index == ShardMap::kNoServer) continue;
+    auto& [address, loads] =
+        *loads_.try_emplace(std::string(map_->address(shard))).first;
+    routes_[shard][0] = {address, kOrdinaryConnection,
+                         &loads[kOrdinaryConnection]};
+    if (transfer_threads_ == 0) continue;
+    const uint32_t transfers = (transfer_threads_ + servers - 1) / servers;
+    const uint32_t connection = 1 + ranks[shard] % transfers;
+    routes_[shard][1] = {address, connection, &loads[connection]};
+    for (Load& load : loads[connection]) load.transfers = transfers;
+  }
+}
+
 void Delivery::OnMap(std::shared_ptr<const ShardMap> map, absl::Duration now,
                      Effects& effects) {
   if (map_ != nullptr && map->version() <= map_->version()) return;
   map_ = std::move(map);
-  for (const ServerLocation& server : map_->servers()) {
-    loads_.try_emplace(server.address);
-  }
+  UpdateRoutes();
   std::vector<std::shared_ptr<Call>> calls;
   for (const auto& [number, call] : live_) calls.push_back(call);
   for (const auto& [number, call] : fillers_) calls.push_back(call);
@@ -241,8 +281,10 @@ void Delivery::Shutdown(Effects& effects) {
   // Calls refer to the owner of this object through their tables.
   flights_.clear();
   moved_.clear();
-  for (auto& [address, loads] : loads_) {
-    for (Load& load : loads) load.waiting.clear();
+  for (auto& [address, connections] : loads_) {
+    for (auto& [connection, loads] : connections) {
+      for (Load& load : loads) load.waiting.clear();
+    }
   }
 }
 
@@ -257,7 +299,8 @@ void Delivery::FinishIfDone(const std::shared_ptr<Call>& call,
   if (call->open > 0) return;
   wake_.erase({call->wake, call->number});
   if (call->busy > 0) return;
-  (call->filler ? fillers_ : live_).erase(call->number);
+  const bool was_live = (call->filler ? fillers_ : live_).erase(call->number);
+  if (was_live && IsLargePush(*call)) --call->session->large_pushes();
   effects.done.push_back(call);
 }
 

@@ -28,6 +28,10 @@
 // the others wait always reaches its server (which reads kStreamInFlightMax at
 // a time).
 //
+// Large calls. Each shard belongs to one of its server's transfer connections,
+// which has room of its own (load.h). A connection gets its next request when
+// it has taken an earlier one, so a call of any size needs little memory.
+//
 // What is retried: UNAVAILABLE and broken connections (after a jittered,
 // doubling delay), ABORTED (as soon as a newer shard map is here, or after the
 // delay), RESOURCE_EXHAUSTED with a retry-after, damaged frames. A retried
@@ -44,7 +48,6 @@
 
 #include <array>
 #include <cstdint>
-#include <deque>
 #include <functional>
 #include <map>
 #include <memory>
@@ -60,6 +63,7 @@
 #include "absl/status/status.h"
 #include "absl/time/time.h"
 #include "client/core/calls/call.h"
+#include "client/core/delivery/load.h"
 #include "client/core/delivery/retry_budget.h"
 #include "client/core/delivery/session.h"
 #include "common/base/random.h"
@@ -71,7 +75,8 @@ namespace paramo::client {
 inline constexpr size_t kFewServers = 4;
 
 // One request to be written and sent. While it is written its call is busy:
-// Delivery::OnWritten when done.
+// Delivery::OnWritten when done. For a transfer connection, that time begins
+// with Delivery::BeginWriting.
 struct Outgoing {
   struct Section {
     uint32_t parcel;
@@ -82,6 +87,7 @@ struct Outgoing {
   std::shared_ptr<Call> call;
   uint32_t server = 0;       // index into the map's servers
   std::string_view address;  // Delivery's
+  uint32_t connection = kOrdinaryConnection;
   size_t bytes = 0;  // of the request or its reply, the larger; an estimate
   absl::Duration timeout;
   // In the order of the parcels, except that the returned ones come last.
@@ -93,6 +99,7 @@ struct Outgoing {
 // are not to be touched.
 struct Claimed {
   std::string_view address;    // Delivery's
+  Load* load = nullptr;        // likewise
   std::shared_ptr<Call> call;  // null: nobody wants the reply
   // In the order of Outgoing::sections.
   absl::InlinedVector<uint32_t, kShardsDefault> parcels;
@@ -136,8 +143,10 @@ struct DeliveryCounters {
 // Threads: none of its own; the owner serialises all calls.
 class Delivery {
  public:
-  // `seed`: of the retry jitter.
-  explicit Delivery(uint64_t seed) : jitter_(seed) {}
+  // `seed`: of the retry jitter. Without transfer threads, all calls use the
+  // ordinary connections.
+  explicit Delivery(uint64_t seed, uint32_t transfer_threads = 0)
+      : transfer_threads_(transfer_threads), jitter_(seed) {}
 
   void OnMap(std::shared_ptr<const ShardMap> map, absl::Duration now,
              Effects& effects);
@@ -157,8 +166,14 @@ class Delivery {
   void OnFailure(uint64_t flight, const absl::Status& why, bool never_sent,
                  absl::Duration now, Effects& effects);
 
+  // A transfer thread has come to this request. False: the request is obsolete,
+  // and its call's memory must not be read.
+  bool BeginWriting(const Outgoing& out, absl::Duration now, Effects& effects);
   // The message has been written.
   void OnWritten(Outgoing out, Effects& effects);
+  // A transfer connection has taken the message. `shared_bytes`: as in Load.
+  void OnSent(uint64_t flight, size_t shared_bytes, absl::Duration now,
+              Effects& effects);
 
   // Does what is due. Call it at NextWake, or earlier.
   void Tick(absl::Duration now, Effects& effects);
@@ -191,13 +206,15 @@ class Delivery {
     absl::InlinedVector<uint32_t, kShardsDefault> parcels;
     std::string_view address;
     size_t bytes = 0;
+    Load* load = nullptr;
+    bool is_unsent = false;  // counts in Load::unsent
   };
-  // What one server has been asked, in pushes or in pulls, and has not
-  // answered.
-  struct Load {
-    size_t requests = 0;
-    size_t bytes = 0;
-    std::deque<std::shared_ptr<Call>> waiting;  // for there to be less
+  using Loads = std::array<Load, 2>;  // of pulls and of pushes
+  // How a shard's requests reach its server.
+  struct Route {
+    std::string_view address;
+    uint32_t connection = kOrdinaryConnection;
+    Loads* loads = nullptr;
   };
 
   // delivery_send.cc
@@ -211,12 +228,11 @@ class Delivery {
                   absl::Duration now, Effects& effects);
   void LetFollow(std::map<uint64_t, std::shared_ptr<Call>>& calls,
                  absl::Duration now);
-  // Of a server in one of the maps so far.
-  Load& LoadOf(const Call& call, std::string_view address) {
-    return loads_.find(address)->second[call.is_push];
+  const Route& RouteOf(const Call& call, ShardId shard) const {
+    return routes_[shard][call.is_transferred];
   }
   void DispatchWaiting(Load& load, absl::Duration now, Effects& effects);
-  Outgoing NewRequest(const std::shared_ptr<Call>& call, uint32_t server,
+  Outgoing NewRequest(const std::shared_ptr<Call>& call, ShardId shard,
                       absl::Duration now);
   void AddToRequest(const std::shared_ptr<Call>& call, uint32_t parcel,
                     Outgoing& out);
@@ -241,6 +257,8 @@ class Delivery {
                   const absl::Status& why, Effects& effects);
 
   // delivery.cc
+  void UpdateRoutes();
+  void ChooseConnections(Call& call) const;
   void GiveUp(const std::shared_ptr<Call>& call, const absl::Status& why,
               absl::Duration now, Effects& effects);
   void Fill(const Call& call, const std::vector<uint32_t>& parcels,
@@ -251,6 +269,7 @@ class Delivery {
   void WakeBy(Call& call, absl::Duration time);
   void FinishIfDone(const std::shared_ptr<Call>& call, Effects& effects);
 
+  const uint32_t transfer_threads_;
   BitGen jitter_;
   RetryBudget budget_;  // of all servers together
   std::shared_ptr<const ShardMap> map_;
@@ -264,9 +283,11 @@ class Delivery {
   std::pmr::map<uint64_t, std::shared_ptr<Call>> fillers_{&places_};
   std::pmr::set<std::pair<absl::Duration, uint64_t>> wake_{&places_};
   absl::flat_hash_map<uint64_t, Flight> flights_;
-  // By address, in pulls and in pushes. Of all servers that there ever were:
-  // requests and calls refer to the addresses.
-  std::map<std::string, std::array<Load, 2>, std::less<>> loads_;
+  // By address and connection. Of all servers that there ever were: requests
+  // and calls refer to the addresses and loads.
+  std::map<std::string, std::map<uint32_t, Loads>, std::less<>> loads_;
+  // By shard, for ordinary and for transferred calls. Empty without a server.
+  std::vector<std::array<Route, 2>> routes_;
   // Empty ones of requests that are written, for the next.
   std::vector<std::vector<Outgoing::Section>> spare_sections_;
   // Shards on which a push that others wait for has gone out, is settled, or

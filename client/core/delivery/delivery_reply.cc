@@ -84,8 +84,10 @@ Claimed Delivery::Claim(uint64_t flight, absl::Duration now, Effects& effects) {
   const std::shared_ptr<Call> call = std::move(found->second.call);
   claimed.parcels = std::move(found->second.parcels);
   claimed.address = found->second.address;
-  Load& load = LoadOf(*call, claimed.address);
+  claimed.load = found->second.load;
+  Load& load = *claimed.load;
   --load.requests;
+  load.unsent -= found->second.is_unsent ? 1 : 0;
   load.bytes -= found->second.bytes;
   flights_.erase(found);
   for (uint32_t parcel : claimed.parcels) {
@@ -127,7 +129,7 @@ void Delivery::OnReply(Claimed claimed, absl::Span<const SectionResult> results,
     FaultPoint("client.push.partly_acknowledged");
   }
   Dispatch(claimed.call, now, effects);
-  DispatchWaiting(LoadOf(*claimed.call, claimed.address), now, effects);
+  DispatchWaiting(*claimed.load, now, effects);
   Release(claimed.call, effects);
 }
 
@@ -140,6 +142,8 @@ void Delivery::OnFailure(uint64_t flight, const absl::Status& why,
   if (call == nullptr) return;
   effects.refresh = true;
   budget_.NoteFailure();
+  // A server may refuse further connections, and still serve the ordinary ones.
+  if (never_sent && absl::IsUnavailable(why)) call->is_transferred = false;
   const absl::Duration backoff = Backoff(*call, claimed);
   for (size_t i = 0; i < claimed.parcels.size(); ++i) {
     const uint32_t parcel = claimed.parcels[i];
@@ -155,7 +159,7 @@ void Delivery::OnFailure(uint64_t flight, const absl::Status& why,
       RetryLater(*call, parcel, why, backoff, /*wants_map=*/true, now);
     }
   }
-  DispatchWaiting(LoadOf(*call, claimed.address), now, effects);
+  DispatchWaiting(*claimed.load, now, effects);
   Release(call, effects);
 }
 

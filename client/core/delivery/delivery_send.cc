@@ -167,30 +167,27 @@ bool Delivery::IsSendable(const std::shared_ptr<Call>& call, uint32_t index,
     return false;
   }
   if (call->filler || (progress.attempts > 0 && call->is_push)) return true;
-  Load& load = LoadOf(*call, map_->address(shard));
-  if (load.requests == 0 ||
-      (load.requests < kRequestsPerServerMax &&
-       load.bytes + call->parcels[index].bytes <= kBytesPerServerMax)) {
-    return true;
-  }
-  if (load.waiting.empty() || load.waiting.back() != call) {
-    load.waiting.push_back(call);
-  }
+  Load& load = (*RouteOf(*call, shard).loads)[call->is_push];
+  if (load.HasRoom(*call, call->parcels[index].bytes)) return true;
+  load.waiting.try_emplace(call->number, call);
   return false;
 }
 
-// Groups what is ready by server, one request each; more when a request would
-// exceed kRequestBytesTarget, which only the pull after its last push may.
+// Groups what is ready by connection, one request each; more when a request
+// would exceed kRequestBytesTarget, which only the pull after its last push
+// may.
 void Delivery::SendReady(const std::shared_ptr<Call>& call, absl::Duration now,
                          Effects& effects) {
-  // By server, at most one unfinished each.
+  // By connection, at most one unfinished each.
   absl::InlinedVector<Outgoing, kFewServers> requests;
   for (uint32_t i = 0; i < call->parcels.size(); ++i) {
     const Parcel& parcel = call->parcels[i];
+    if (call->progress[i].state != ParcelState::kReady) continue;
     const uint32_t server = map_->shard(parcel.shard).server_index;
-    auto out =
-        std::find_if(requests.begin(), requests.end(),
-                     [&](const Outgoing& o) { return o.server == server; });
+    const uint32_t connection = RouteOf(*call, parcel.shard).connection;
+    auto out = std::ranges::find_if(requests, [&](const Outgoing& o) {
+      return o.server == server && o.connection == connection;
+    });
     const bool follows = out != requests.end() && FollowsItsPush(*out, i);
     if (!follows && !IsSendable(call, i, now, effects)) continue;
     if (!follows && out != requests.end() && IsFull(*out, parcel)) {
@@ -204,7 +201,7 @@ void Delivery::SendReady(const std::shared_ptr<Call>& call, absl::Duration now,
       continue;
     }
     if (!open) {
-      requests.push_back(NewRequest(call, server, now));
+      requests.push_back(NewRequest(call, parcel.shard, now));
       out = requests.end() - 1;
     }
     AddToRequest(call, i, *out);
@@ -215,31 +212,26 @@ void Delivery::SendReady(const std::shared_ptr<Call>& call, absl::Duration now,
 // The server has answered something: who waited for that may send more.
 void Delivery::DispatchWaiting(Load& load, absl::Duration now,
                                Effects& effects) {
-  for (size_t n = load.waiting.size(); n > 0; --n) {
-    if (load.requests >= kRequestsPerServerMax ||
-        load.bytes >= kBytesPerServerMax) {
-      return;
-    }
-    const std::shared_ptr<Call> call = std::move(load.waiting.front());
-    load.waiting.pop_front();
+  while (!load.waiting.empty()) {
+    const std::shared_ptr<Call> call = load.waiting.begin()->second;
+    if (call->open > 0 && !load.HasRoom(*call, kSectionBytes)) return;
+    load.waiting.erase(load.waiting.begin());
     if (call->open == 0) continue;
     Dispatch(call, now, effects);
-    if (!load.waiting.empty() && load.waiting.back() == call) {
-      // There is too little room for the rest of it, so the others wait too.
-      load.waiting.pop_back();
-      load.waiting.push_front(call);
-      return;
-    }
+    // There is too little room for the rest of it, so the others wait too.
+    if (load.waiting.contains(call->number)) return;
   }
 }
 
 Outgoing Delivery::NewRequest(const std::shared_ptr<Call>& call,
-                              uint32_t server, absl::Duration now) {
+                              ShardId shard, absl::Duration now) {
+  const Route& route = RouteOf(*call, shard);
   Outgoing out;
   out.flight = ++last_flight_;
   out.call = call;
-  out.server = server;
-  out.address = loads_.find(map_->servers()[server].address)->first;
+  out.server = map_->shard(shard).server_index;
+  out.address = route.address;
+  out.connection = route.connection;
   out.timeout = call->filler ? kFillerTimeout
                              : std::min(call->deadline - now,
                                         absl::Milliseconds(kDeadlineMaxMs));
@@ -248,6 +240,32 @@ Outgoing Delivery::NewRequest(const std::shared_ptr<Call>& call,
     spare_sections_.pop_back();
   }
   return out;
+}
+
+bool Delivery::BeginWriting(const Outgoing& out, absl::Duration now,
+                            Effects& effects) {
+  const auto is_wanted = [&out](const Outgoing::Section& section) {
+    const Progress& progress = out.call->progress[section.parcel];
+    return progress.state == ParcelState::kInFlight &&
+           progress.flight == out.flight;
+  };
+  if (std::ranges::all_of(out.sections, is_wanted)) {
+    ++out.call->busy;
+    return true;
+  }
+  OnFailure(out.flight, absl::AbortedError("the shard map has changed"),
+            /*never_sent=*/true, now, effects);
+  return false;
+}
+
+void Delivery::OnSent(uint64_t flight, size_t shared_bytes, absl::Duration now,
+                      Effects& effects) {
+  const auto found = flights_.find(flight);
+  if (found == flights_.end()) return;
+  Load& load = *found->second.load;
+  load.shared_bytes = shared_bytes;
+  load.unsent -= std::exchange(found->second.is_unsent, false) ? 1 : 0;
+  DispatchWaiting(load, now, effects);
 }
 
 void Delivery::OnWritten(Outgoing out, Effects& effects) {
@@ -364,11 +382,18 @@ void Delivery::Launch(Outgoing out, Effects& effects) {
   }
   flight.address = out.address;
   flight.bytes = out.bytes;
-  Load& load = LoadOf(*out.call, out.address);
+  const ShardId shard = out.sections.front().header.shard;
+  Load& load = (*RouteOf(call, shard).loads)[call.is_push];
+  flight.load = &load;
+  flight.is_unsent = out.connection != kOrdinaryConnection;
   ++load.requests;
   load.bytes += out.bytes;
+  if (flight.is_unsent) {
+    ++load.unsent;
+  } else {
+    ++out.call->busy;
+  }
   flights_.emplace(out.flight, std::move(flight));
-  ++out.call->busy;
   ++counters_.requests;
   effects.send.push_back(std::move(out));
 }

@@ -91,6 +91,14 @@ class Session {
   // Null except under plain bsp. Set before the first call.
   std::shared_ptr<EndedSteps>& ended_steps() { return ended_steps_; }
 
+  // Whether its pulls can wait for other workers. Set before the first call.
+  bool has_rounds() const { return has_rounds_; }
+  void set_has_rounds(bool has_rounds) { has_rounds_ = has_rounds; }
+
+  // Its large pushes that are not done. Smaller ones follow them on their
+  // connections, to stay in order.
+  int& large_pushes() { return large_pushes_; }
+
   // Calls that found a window full, in order.
   std::deque<std::shared_ptr<Call>>& queue() { return queue_; }
 
@@ -129,6 +137,8 @@ class Session {
   const SessionId id_;
   const uint32_t epoch_;
   uint32_t taken_ = 0;
+  bool has_rounds_ = false;
+  int large_pushes_ = 0;
   absl::Status over_;
   std::vector<Shard> shards_;
   std::deque<std::shared_ptr<Call>> queue_;

@@ -147,6 +147,7 @@ Result<std::unique_ptr<JobCore>> JobCore::Join(Core& core,
   job->session_ = std::make_shared<Session>(
       (*reply)->session(), (*reply)->session_epoch(), core.shard_count());
   const Sync& sync = job->spec_.sync;
+  job->session_->set_has_rounds(sync.kind != Sync::kAsync);
   if (sync.kind == Sync::kBsp && sync.backup_workers == 0) {
     job->session_->ended_steps() =
         std::make_shared<EndedSteps>(job->first_clock_);

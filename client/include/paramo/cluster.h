@@ -35,9 +35,9 @@ struct ConnectOptions {
   std::chrono::milliseconds timeout{10'000};
   // Deadline of every call that names none; 10 minutes at most.
   std::chrono::milliseconds deadline{30'000};
-  // Threads that receive answers and copy rows. One serves 2-3 GB/s, and leaves
-  // that to callers while they wait for an answer; several do it all.
-  int threads = 1;
+  // Threads that send and receive the calls of 4 MiB or more, up to 64. With 0,
+  // their number follows this process's share of the cores.
+  int threads = 0;
   // Big requests and answers of servers on this machine, of this user, go
   // through shared memory. PARAMO_SHM=off in the environment turns it off too.
   bool shm = true;

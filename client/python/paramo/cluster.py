@@ -65,7 +65,7 @@ def _note_connection() -> None:
 
 def connect(address: str | LocalCluster | None = None, *,
             timeout: float | None = None, deadline: float | None = None,
-            threads: int = 1, keep_memory: bool = True,
+            threads: int = 0, keep_memory: bool = True,
             tls_dir: str | os.PathLike[str] | None = None) -> Cluster:
     """Connects to a cluster.
 
@@ -78,7 +78,8 @@ def connect(address: str | LocalCluster | None = None, *,
             default it waits two minutes, and prints the reason every 10 s.
         deadline: seconds that any call may take, unless it names its own. The
             default is 30, or two minutes while the coordinator is away.
-        threads: that receive answers and copy rows; one serves 2-3 GB/s.
+        threads: that send and receive the calls of 4 MiB or more, up to 64.
+            By default their number follows this process's share of the cores.
         keep_memory: malloc keeps up to 512 MiB that are free, for the next
             large answer, in the whole process.
         tls_dir: the directory with ca.crt, tls.crt and tls.key, or "" for no
@@ -108,8 +109,9 @@ def connect(address: str | LocalCluster | None = None, *,
         is_patient = deadline is None
         deadline = _DEADLINE_SECONDS if deadline is None else deadline
         core = _connect_core(address or "", timeout,
-                             _milliseconds(deadline, "deadline"), threads,
-                             keep_memory, os.fspath(tls_dir))
+                             _milliseconds(deadline, "deadline"),
+                             _count(threads, "threads", 0), keep_memory,
+                             os.fspath(tls_dir))
         if is_patient:
             core.await_coordinator(1000 * _OUTAGE_SECONDS)
         address = address or os.environ.get("PARAMO_ADDRESS", "")

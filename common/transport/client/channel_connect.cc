@@ -100,6 +100,7 @@ void ChannelCore::OnEnded(ClientStream* stream, const absl::Status& status) {
     if (shm_ != nullptr) shm_->Close();
     shm_ = nullptr;
     blocks_.clear();
+    on_sent_ = nullptr;
     if (state_ == State::kClosed) return;
     const absl::Duration now = loop_.Now();
     const bool was_ready = state_ == State::kReady;
@@ -141,6 +142,7 @@ std::vector<ChannelCore::Outcome> ChannelCore::EndStream() {
     MutexLock lock(mu_);
     state_ = State::kClosed;
     stream = stream_;
+    on_sent_ = nullptr;
     const absl::Status closed = absl::CancelledError("the channel was closed");
     outcomes = TakeAll(closed, closed);
   }

@@ -55,7 +55,7 @@ DataChannel::ShmStats ChannelCore::shm_stats() const {
 }
 
 void ChannelCore::Send(uint64_t id, Message message, absl::Duration timeout,
-                       DataChannel::Done done) {
+                       DataChannel::Done done, DataChannel::Sent on_sent) {
   const absl::Duration now = loop_.Now();
   const size_t bytes = MessageBytes(message);
   absl::Status refused;
@@ -70,6 +70,7 @@ void ChannelCore::Send(uint64_t id, Message message, absl::Duration timeout,
       request.message = std::move(message);
       request.bytes = bytes;
       request.done = std::move(done);
+      request.on_sent = std::move(on_sent);
       request.timeout = timeout;
       request.deadline = now + timeout;
       queue_.push_back(id);
@@ -143,6 +144,7 @@ ChannelCore::Write ChannelCore::NextWrite() {
     write_by_ = now + write_timeout_;
     WakeBy(write_by_);
     write.message = std::move(request.message);
+    on_sent_ = std::move(request.on_sent);
     // In a block of an earlier stream's memory it goes by gRPC.
     if (shm_ != nullptr) write.block = shm_->Find(write.message);
     if (write.block != nullptr) {
@@ -156,12 +158,17 @@ ChannelCore::Write ChannelCore::NextWrite() {
 }
 
 void ChannelCore::OnWritten(ClientStream* stream) {
+  DataChannel::Sent on_sent;
+  size_t shared_bytes = 0;
   {
     MutexLock lock(mu_);
     if (stream != stream_.get()) return;
     writing_ = false;
+    on_sent.swap(on_sent_);
+    if (shm_ != nullptr) shared_bytes = shm_->size();
   }
   SendNext();
+  if (on_sent) on_sent(shared_bytes);
 }
 
 void ChannelCore::OnReply(ClientStream* stream, Rope reply) {

@@ -47,9 +47,10 @@ class ChannelCore final : public ClientStreamEvents,
   ChannelCore(ClientLoop& loop, DataChannel::Options options);
 
   const DataChannel::Options& options() const { return options_; }
+  ClientLoop& loop() const { return loop_; }
   uint64_t NextId() { return next_id_.fetch_add(1, std::memory_order_relaxed); }
   void Send(uint64_t id, Message message, absl::Duration timeout,
-            DataChannel::Done done);
+            DataChannel::Done done, DataChannel::Sent on_sent = nullptr);
   void Cancel(uint64_t id);
   void Close();
   void Abandon() { EndStream(); }
@@ -64,6 +65,7 @@ class ChannelCore final : public ClientStreamEvents,
     Message message;  // until written
     size_t bytes = 0;
     DataChannel::Done done;
+    DataChannel::Sent on_sent;  // until written
     absl::Duration deadline;  // on the loop's clock
     absl::Duration timeout;
     bool sent = false;
@@ -144,6 +146,7 @@ class ChannelCore final : public ClientStreamEvents,
       ABSL_GUARDED_BY(mu_);
   DataChannel::ShmStats shm_stats_ ABSL_GUARDED_BY(mu_);
   bool writing_ ABSL_GUARDED_BY(mu_) = false;
+  DataChannel::Sent on_sent_ ABSL_GUARDED_BY(mu_);  // of that write
   absl::Duration write_by_ ABSL_GUARDED_BY(mu_);  // of a request being written
   absl::Duration write_timeout_ ABSL_GUARDED_BY(mu_);  // of the same request
   Probe probe_ ABSL_GUARDED_BY(mu_);

@@ -25,11 +25,11 @@ constexpr absl::Duration kLongWait = absl::Milliseconds(3);
 
 }  // namespace
 
-ClientLoop::ClientLoop(int index) {
+ClientLoop::ClientLoop(int index, const char* name) {
   KeepGrpcInitialised();
   queue_ = std::make_unique<grpc::CompletionQueue>();
   alarm_ = std::make_unique<grpc::Alarm>();
-  thread_ = std::thread([this, index] { Run(index); });
+  thread_ = std::thread([this, index, name] { Run(index, name); });
 }
 
 ClientLoop::~ClientLoop() {
@@ -69,8 +69,8 @@ absl::Duration ClientLoop::NextWake(absl::Duration until) {
   return wakes_at_;
 }
 
-void ClientLoop::Run(int index) {
-  pthread_setname_np(pthread_self(), absl::StrCat("client-", index).c_str());
+void ClientLoop::Run(int index, const char* name) {
+  pthread_setname_np(pthread_self(), absl::StrCat(name, "-", index).c_str());
   do {
     TakeTurn();
   } while (HandleNext(absl::InfiniteDuration()));

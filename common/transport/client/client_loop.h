@@ -38,7 +38,7 @@ class TimerTarget {
 // completions run.
 class ClientLoop final : private Completion {
  public:
-  explicit ClientLoop(int index);
+  explicit ClientLoop(int index, const char* name = "client");
   // Waits until no call is live, runs what was posted, joins the thread.
   ~ClientLoop();
 
@@ -85,7 +85,7 @@ class ClientLoop final : private Completion {
   }
 
  private:
-  void Run(int index);
+  void Run(int index, const char* name);
   void TakeTurn();
   bool is_run() const { return runner_.load() != std::thread::id(); }
   void LeaveRun() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);

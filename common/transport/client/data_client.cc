@@ -29,10 +29,11 @@ struct ClientExecutor::Impl {
   std::atomic<size_t> next{0};  // channels are dealt out in turn
 };
 
-ClientExecutor::ClientExecutor(int threads) : impl_(new Impl) {
+ClientExecutor::ClientExecutor(int threads, const char* name)
+    : impl_(new Impl) {
   PARAMO_CHECK(threads > 0);
   for (int i = 0; i < threads; ++i)
-    impl_->loops.push_back(std::make_unique<ClientLoop>(i));
+    impl_->loops.push_back(std::make_unique<ClientLoop>(i, name));
 }
 
 ClientExecutor::~ClientExecutor() = default;
@@ -76,8 +77,13 @@ DataChannel::ShmStats DataChannel::shm_stats() const {
 uint64_t DataChannel::NextId() { return core_->NextId(); }
 
 void DataChannel::Send(uint64_t id, Message request, absl::Duration timeout,
-                       Done done) {
-  core_->Send(id, std::move(request), timeout, std::move(done));
+                       Done done, Sent sent) {
+  core_->Send(id, std::move(request), timeout, std::move(done),
+              std::move(sent));
+}
+
+void DataChannel::Post(std::function<void()> task) {
+  core_->loop().Post(std::move(task));
 }
 
 void DataChannel::Cancel(uint64_t id) { core_->Cancel(id); }

@@ -26,7 +26,8 @@ class ClientLoop;
 // queue. Life: made by the client library; outlives every DataChannel on it.
 class ClientExecutor {
  public:
-  explicit ClientExecutor(int threads);
+  // `name` begins the names of the threads.
+  explicit ClientExecutor(int threads, const char* name = "client");
   ~ClientExecutor();
   ClientExecutor(const ClientExecutor&) = delete;
   ClientExecutor& operator=(const ClientExecutor&) = delete;
@@ -117,6 +118,10 @@ class DataChannel {
   //   others              what check_hello or the server's refusal said
   // NeverSent() tells whether the request left.
   using Done = std::function<void(absl::StatusOr<Rope>)>;
+  // The connection has taken the request, and is ready for the next one. Gets
+  // the size of the stream's shared memory, or 0. Runs where a Done does, and
+  // may come after the Done, or never.
+  using Sent = std::function<void(size_t shared_bytes)>;
 
   DataChannel(ClientExecutor& executor, Options options);
   // As Close.
@@ -133,7 +138,12 @@ class DataChannel {
 
   // Sends `request`, which carries `id` as its Request.id. `done` is called
   // exactly once.
-  void Send(uint64_t id, Message request, absl::Duration timeout, Done done);
+  void Send(uint64_t id, Message request, absl::Duration timeout, Done done,
+            Sent sent = nullptr);
+
+  // Runs `task` on the channel's thread, after the tasks that were posted
+  // before it.
+  void Post(std::function<void()> task);
 
   // Gives up on a request: its done is called with CANCELLED, unless it has
   // been called already. The server may still carry it out.

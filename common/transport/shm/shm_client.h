@@ -35,6 +35,8 @@ class ShmClient : public std::enable_shared_from_this<ShmClient> {
   static absl::StatusOr<std::shared_ptr<ShmClient>> Connect(
       const std::string& directory, uint64_t token);
 
+  size_t size() const { return memory_->size(); }
+
   // Room for a request of `bytes` and a reply of at most `reply_bytes`; none
   // when there is too little left, in the lane or in the machine. It is free
   // again when the block's last owner has gone: the request, whoever waits for

@@ -102,7 +102,11 @@ void TestCluster::LaunchServer(int server) {
   // Gives every buffer its largest default size, whatever the machine,
   // unless a container's limit forbids it.
   const uint64_t limit = std::min(uint64_t{64} << 30, ContainerMemory());
-  args.push_back("--memory-limit=" + std::to_string(limit));
+  if (std::ranges::none_of(options_.server_args, [](const std::string& flag) {
+        return flag.starts_with("--memory-limit=");
+      })) {
+    args.push_back("--memory-limit=" + std::to_string(limit));
+  }
   args.insert(args.end(), options_.server_args.begin(),
               options_.server_args.end());
   servers_[server].daemon.Start(std::move(args));

@@ -96,8 +96,11 @@ class ShardModel {
 
 class Simulation {
  public:
-  explicit Simulation(uint64_t seed)
-      : gen_(seed), delivery_(seed), shards_(kShards) {
+  explicit Simulation(uint64_t seed, uint32_t transfer_threads = 0)
+      : gen_(seed),
+        has_large_calls_(transfer_threads > 0),
+        delivery_(seed, transfer_threads),
+        shards_(kShards) {
     SetMap();
   }
 
@@ -125,6 +128,7 @@ class Simulation {
   int acked = 0;
   int refused = 0;
   int unknown = 0;
+  int transferred = 0;  // requests
 
  private:
   struct Packet {
@@ -151,7 +155,9 @@ class Simulation {
     return !healed_ && gen_.Below(100) < percent;
   }
 
-  bool Quiet() const { return packets_.empty() && delivery_.idle(); }
+  bool Quiet() const {
+    return packets_.empty() && handed_over_.empty() && delivery_.idle();
+  }
 
   void SetMap() {
     ++version_;
@@ -168,6 +174,7 @@ class Simulation {
         MakeCall({PushOf(handle_, keys, grads, kShards)}, session_, now_,
                  now_ + absl::Milliseconds(20 + gen_.Below(300)), kShards,
                  /*end_of_clock=*/false, calls_.Take());
+    if (has_large_calls_ && gen_.Below(20) == 0) call->bytes = kLargeCallBytes;
     delivery_.Start(call, now_, effects_);
   }
 
@@ -175,14 +182,37 @@ class Simulation {
     return call.filler ? kFiller : call.number;
   }
 
+  void Write(Outgoing out) {
+    const absl::Duration delay =
+        absl::Milliseconds(healed_ ? 1 : gen_.Below(40));
+    packets_.push_back(
+        {now_ + delay, out.flight, PayloadOf(*out.call), out.sections});
+    delivery_.OnWritten(std::move(out), effects_);
+  }
+
+  // The transfer threads lag, and do not always hear that a request was sent.
+  void RunTransferThreads() {
+    for (Outgoing& out : std::exchange(handed_over_, {})) {
+      const uint64_t flight = out.flight;
+      if (Chance(60)) {
+        handed_over_.push_back(std::move(out));
+      } else if (delivery_.BeginWriting(out, now_, effects_)) {
+        ++transferred;
+        Write(std::move(out));
+        if (!Chance(5)) delivery_.OnSent(flight, 0, now_, effects_);
+      }
+    }
+  }
+
   void TakeEffects() {
+    RunTransferThreads();
     while (!effects_.send.empty()) {
       for (Outgoing& out : std::exchange(effects_.send, {})) {
-        const absl::Duration delay =
-            absl::Milliseconds(healed_ ? 1 : gen_.Below(40));
-        packets_.push_back(
-            {now_ + delay, out.flight, PayloadOf(*out.call), out.sections});
-        delivery_.OnWritten(std::move(out), effects_);
+        if (out.connection == kOrdinaryConnection) {
+          Write(std::move(out));
+        } else {
+          handed_over_.push_back(std::move(out));
+        }
       }
     }
     for (std::shared_ptr<Call>& call : effects_.done) {
@@ -299,6 +329,7 @@ class Simulation {
   }
 
   BitGen gen_;
+  const bool has_large_calls_;
   Delivery delivery_;
   std::vector<ShardModel> shards_;
   std::shared_ptr<Session> session_ = std::make_shared<Session>(7, 1, kShards);
@@ -307,6 +338,7 @@ class Simulation {
   uint64_t version_ = 0;
   bool healed_ = false;
   Effects effects_;
+  std::vector<Outgoing> handed_over_;
   std::vector<Packet> packets_;
   std::vector<Pending> pending_;
   uint64_t next_ticket_ = 0;
@@ -326,6 +358,15 @@ TEST_P(DeliverySim, AppliesEachPushExactlyOnce) {
   // The faults landed, and so did most pushes.
   EXPECT_GT(simulation.acked, 1000);
   EXPECT_GT(simulation.refused, 10);
+  EXPECT_GT(simulation.unknown, 10);
+}
+
+TEST_P(DeliverySim, AppliesEachPushExactlyOnceWithTransferThreads) {
+  SCOPED_TRACE("seed " + std::to_string(GetParam()));
+  Simulation simulation(GetParam(), /*transfer_threads=*/4);
+  simulation.Run(6000);
+  EXPECT_GT(simulation.acked, 500);
+  EXPECT_GT(simulation.transferred, 500);
   EXPECT_GT(simulation.unknown, 10);
 }
 
