@@ -55,6 +55,9 @@ paramo_add_test(NAME chaos.Storage
   COMMAND paramo-chaos --evict --clients 2 --replicas 2 --faults 5 --seed 1
     ${light} --failure-timeout 5s
     --kinds lost_files,stale_files,bit_rot,over_budget,all_disks_full)
+paramo_add_test(NAME chaos.LargeSteps
+  COMMAND paramo-chaos --large-steps --pace 20ms --clients 1 --replicas 2 --faults 6
+    --seed 1 ${light} --server-threads 8 --failure-timeout 2s --kinds kill9,stop,partition)
 # With a grace, as by default, the servers keep log for one that returns.
 set(small_run paramo-chaos --small-disks --clients 2 --idle-pace 50ms --crash-grace 300ms)
 paramo_add_test(NAME chaos.SmallDisks
@@ -67,7 +70,7 @@ set_tests_properties(soak.storage_small_disks
 # They use a failure timeout of 300 ms and keep a core busy, so few other tests
 # may run beside them.
 set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay
-  chaos.Storage chaos.SmallDisks
+  chaos.Storage chaos.LargeSteps chaos.SmallDisks
   PROPERTIES LABELS chaos TIMEOUT ${PARAMO_TEST_TIMEOUT} PROCESSORS 2 COST 100
     RESOURCE_LOCK chaos)
 

@@ -86,6 +86,8 @@ void DeclareRun(Config& config, Options& options) {
   config.Duration("idle-pace", run.pacing.idle,
                   {absl::ZeroDuration(), absl::Milliseconds(100)},
                   "the same while the run only waits; 0 = --pace");
+  config.Switch("large-steps", run.pacing.large_steps,
+                "add 4 MiB of rows to every fourth push, and pull them back");
   config.Duration("linger", run.linger, {absl::ZeroDuration(), absl::Hours(1)},
                   "hold one gray failure in ten this much longer, and watch "
                   "the cluster for as long after it");

@@ -1,9 +1,11 @@
 #include "tests/chaos/client_load.h"
 
+#include <algorithm>
 #include <array>
 #include <atomic>
 #include <chrono>
 #include <memory>
+#include <numeric>
 #include <optional>
 #include <thread>
 #include <utility>
@@ -33,12 +35,16 @@ constexpr uint64_t kImpatientOneIn = 8;
 // Of this many pushes, one also pulls its own row and one the constant tensor.
 constexpr uint64_t kReturningOneIn = 8;
 constexpr std::chrono::milliseconds kConnectWithin(5'000);
+constexpr uint64_t kLargeOneIn = 4;
+constexpr uint32_t kWideDim = 256;
+constexpr size_t kWideRows = 4096;
 
 struct Tables {
   Table own;
   Table counter;
   Table pairs;
   Tensor constant;
+  std::optional<Table> wide;
 };
 
 class Load {
@@ -60,12 +66,17 @@ class Load {
     std::array<uint64_t, 2> pair;
     std::array<float, 2> gradient;
     std::vector<float> returned;  // its own row, the tensor, or empty
+    std::vector<float> wide;      // the rows that a large push pulls
+    int wide_least = 0;           // pushes that those rows must have
   };
 
   bool Connect();
   enum class Room { kYes, kNo, kSessionOver };
   Room LookForRoom();
   void SendOne();
+  void AddWideRows(Push& push, std::vector<PushPart>& pushes,
+                   std::vector<PullPart>& pulls);
+  void CheckWideRows(const Push& push);
   void OnAnswer(const Push& push, const Result<PushAck>& result);
   void Drain();
 
@@ -77,6 +88,10 @@ class Load {
   std::unique_ptr<Cluster> cluster_;
   std::optional<Tables> tables_;
   uint64_t next_ = 0;
+  std::vector<uint64_t> wide_keys_;
+  std::vector<float> wide_gradients_;
+  std::atomic<int> wide_begun_ = 0;
+  std::atomic<int> wide_acked_ = 0;
   std::atomic<bool> stopping_{false};  // relaxed would do: a flag on its own
 
   Mutex mu_;
@@ -100,8 +115,18 @@ bool Load::Connect() {
   auto pairs = (*cluster)->OpenTable(kPairTable);
   auto constant = (*cluster)->OpenTensor(kConstantTensor);
   if (!own.ok() || !counter.ok() || !pairs.ok() || !constant.ok()) return false;
+  std::optional<Table> wide;
+  if (options_.pacing.large_steps) {
+    auto made = (*cluster)->CreateTable(
+        {.name = kWideTable,
+         .dim = kWideDim,
+         .rule = {"sgd", {{"lr", 1}}},
+         .durability = own->info().spec.durability});
+    if (!made.ok()) return false;
+    wide = *made;
+  }
   cluster_ = *std::move(cluster);
-  tables_.emplace(Tables{*own, *counter, *pairs, *constant});
+  tables_.emplace(Tables{*own, *counter, *pairs, *constant, wide});
   MutexLock lock(mu_);
   session_over_ = false;
   return true;
@@ -124,7 +149,7 @@ void Load::SendOne() {
   push->pair = {a, b};
   push->gradient.fill(rule_.Gradient(push->number));
   const std::span<const float> one(push->gradient.data(), 1);
-  const std::array<PushPart, 3> parts = {
+  std::vector<PushPart> parts = {
       PushPart(tables_->own, push->own, one),
       PushPart(tables_->counter, push->counter, one),
       PushPart(tables_->pairs, push->pair, push->gradient)};
@@ -152,13 +177,39 @@ void Load::SendOne() {
     push->returned.assign(kConstantFloats, 1);
     pulls.emplace_back(tables_->constant, push->returned);
   }
+  if (tables_->wide && push->number % kLargeOneIn == 0) {
+    AddWideRows(*push, parts, pulls);
+  }
   auto sent = pulls.empty() ? cluster_->PushAsync(parts, options)
                             : cluster_->PushPullAsync(parts, pulls, options);
   std::move(sent).then([this, push](auto result) { OnAnswer(*push, result); });
 }
 
+void Load::AddWideRows(Push& push, std::vector<PushPart>& pushes,
+                       std::vector<PullPart>& pulls) {
+  if (wide_keys_.empty()) {
+    wide_keys_.resize(kWideRows);
+    std::ranges::iota(wide_keys_, options_.client * kWideRows);
+    wide_gradients_.assign(kWideRows * kWideDim, -1);
+  }
+  push.wide.resize(wide_gradients_.size());
+  push.wide_least = wide_acked_ + 1;
+  ++wide_begun_;
+  pushes.emplace_back(*tables_->wide, wide_keys_, wide_gradients_);
+  pulls.emplace_back(*tables_->wide, wide_keys_, push.wide);
+}
+
+// No acknowledged push is missing, and none counts twice.
+void Load::CheckWideRows(const Push& push) {
+  const auto [least, most] = std::ranges::minmax(push.wide);
+  PARAMO_CHECK(least >= static_cast<float>(push.wide_least));
+  PARAMO_CHECK(most <= static_cast<float>(wide_begun_));
+  ++wide_acked_;
+}
+
 void Load::OnAnswer(const Push& push, const Result<PushAck>& result) {
   ledger_.End(push.number, OutcomeOf(result.status()));
+  if (result.ok() && !push.wide.empty()) CheckWideRows(push);
   // The push has changed its own row from zero; the tensor stays zero.
   const bool is_own_row = push.returned.size() == 1;
   for (const float value : push.returned) {

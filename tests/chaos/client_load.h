@@ -24,6 +24,9 @@ inline constexpr const char* kOwnTable = "chaos-own";
 inline constexpr const char* kCounterTable = "chaos-counter";
 inline constexpr const char* kPairTable = "chaos-pairs";
 
+// Counts the large pushes of each client, in rows of its own.
+inline constexpr const char* kWideTable = "chaos-wide";
+
 // A tensor of zeros that is never pushed, with blocks on most shards.
 inline constexpr const char* kConstantTensor = "chaos-constant";
 inline constexpr uint64_t kConstantFloats = 64;

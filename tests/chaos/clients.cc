@@ -87,7 +87,8 @@ absl::Status Clients::Start() {
            "--ledger", base + ".ledger", "--rule", rule_, "--seed",
            absl::StrCat(SeedOf(seed_, number)), "--pace",
            absl::FormatDuration(pacing_.full), "--idle-pace",
-           absl::FormatDuration(pacing_.idle), "--pace-file", pacing_.file},
+           absl::FormatDuration(pacing_.idle), "--pace-file", pacing_.file,
+           pacing_.large_steps ? "--large-steps=true" : "--large-steps=false"},
           base + ".log"));
   clients_.emplace(number, std::move(client));
   live_.push_back(number);

@@ -18,6 +18,7 @@ struct Pacing {
   absl::Duration full = kPace;  // between two pushes
   absl::Duration idle;          // zero: the pace is always full
   std::string file;
+  bool large_steps = false;  // some pushes also have many wide rows
 
   // The pace is full for `duration` from now, and idle afterwards. A client
   // notices it at its next push.
