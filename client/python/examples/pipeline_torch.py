@@ -5,7 +5,6 @@
 PyTorch moves the activations, and the servers run the optimizer. With 4 or 8
 processes, the servers also average the gradients of the 2 or 4 pipelines. After
 a failure, the same command resumes training. The data is synthetic.
-It needs PyTorch 2.7 or later.
 """
 
 import argparse

@@ -218,7 +218,7 @@ def _register():
         set_device=lambda _: None,
         get_rng_state=lambda _=None: torch.get_rng_state(),
         set_rng_state=lambda state, _=None: torch.set_rng_state(state),
-        libraries=_add_autocast() if torch.__version__ >= "2.5" else (),
+        libraries=_add_autocast(),
         Event=_Event,
         Stream=_Stream,
         current_stream=_current_stream,

@@ -2,7 +2,7 @@
 
 import pytest
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 from counting_device import DEVICE  # noqa: E402
 from device_group import BACKEND  # noqa: E402
 from pytorch.fixtures.placed_model import Net  # noqa: E402

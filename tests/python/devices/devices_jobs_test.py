@@ -8,7 +8,7 @@ from support.manual_blocks import find_program, read
 from support.processes import write_torch_python
 from support.rank_pool import RankPool
 
-torch = pytest.importorskip("torch", minversion="2.10")
+torch = pytest.importorskip("torch")
 import device_job  # noqa: E402
 from counting_device import DEVICE, needs_counts  # noqa: E402
 from device_group import BACKEND  # noqa: E402

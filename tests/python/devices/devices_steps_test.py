@@ -33,8 +33,6 @@ def test_many_random_loops_match_pytorch(cluster, seed):
 
 @pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
 def test_second_order_steps_match_or_are_refused(cluster, name, dense):
-    if dense == "external":
-        pytest.importorskip("torch", minversion="2.5")
     second_order.compare(cluster, name, dense, DEVICE)
 
 

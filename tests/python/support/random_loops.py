@@ -13,7 +13,6 @@ import functools
 import random
 import warnings
 
-import pytest
 import torch
 from torch import nn
 from torch.utils.checkpoint import checkpoint
@@ -267,8 +266,6 @@ class Loop:
 def compare(cluster, seed, loops, device="cpu", defer=True):
     """Twelve seeds in a row cover each rule in each placement."""
     rule, placement = RULES[seed % 3], PLACEMENTS[seed % 4]
-    if placement.get("dense") == "external":
-        pytest.importorskip("torch", minversion="2.5")
 
     def optimizer_of(model):
         return rule([x for x in model.parameters() if x.requires_grad], 0.03)

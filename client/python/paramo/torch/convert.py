@@ -4,7 +4,6 @@ import functools
 from collections.abc import Mapping
 from typing import Any, Literal, cast, overload
 
-import torch
 from torch import nn, optim
 
 from paramo.cluster import Cluster
@@ -196,12 +195,6 @@ def distribute(
     if dense not in ("servers", "allreduce", "external"):
         raise invalid(
             f"dense is {dense!r}", 'use "servers", "allreduce" or "external"'
-        )
-    if dense == "external" and torch.__version__ < "2.5":
-        raise invalid(
-            'dense="external" needs PyTorch 2.5 or later, whose '
-            "distributed checkpoints can restore a table's moments",
-            'upgrade PyTorch, or use dense="allreduce"',
         )
     if not isinstance(defer, bool):
         raise invalid(f"defer is {defer!r}", "use True or False")

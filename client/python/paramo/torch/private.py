@@ -23,7 +23,12 @@ from paramo.errors import FailedPrecondition
 
 # Raise this after deploy/dev/newest_torch has passed on a new release.
 NEWEST_TESTED = 2, 16
-IS_TESTED = tuple(map(int, torch.__version__.split(".")[:2])) <= NEWEST_TESTED
+_RELEASE = tuple(map(int, torch.__version__.split(".")[:2]))
+IS_TESTED = _RELEASE <= NEWEST_TESTED
+if _RELEASE < (2, 10):
+    raise ImportError(
+        f"paramo.torch needs PyTorch 2.10 or later, not {torch.__version__}"
+    )
 
 
 def unsupported(problem: str) -> FailedPrecondition:
@@ -100,11 +105,6 @@ else:
     tree_map_only = _find("torch.utils._pytree", "tree_map_only")
 
 FakeTensor = _find("torch._subclasses", "FakeTensor")
-# What `torch.export` passes to a module. PyTorch 2.4 passes the second class.
-EXPORT_INPUTS = (
-    FakeTensor,
-    _find("torch._subclasses.functional_tensor", "FunctionalTensor"),
-)
 
 PlainTensor: Any = Tensor  # has the `grad` and `data` that subclasses override
 no_torch_function = _find("torch._C", "_disabled_torch_function_impl")
@@ -381,9 +381,8 @@ def mark_overflow(scaler: Any, optimizer: Any) -> None:
 def add_save_hook(module: nn.Module, hook: Any) -> Any:
     """Registers a hook after `state_dict`, whose last argument is the module's
     metadata. Returns its handle."""
-    own: Any = nn.Module  # a scripted module blocks these methods
-    public = getattr(own, "register_state_dict_post_hook", None)  # since 2.5
-    return (public or own._register_state_dict_hook)(module, hook)
+    own: Any = nn.Module  # a scripted module blocks this method
+    return own.register_state_dict_post_hook(module, hook)
 
 
 def load_order(module: Any, prefix: str = "") -> list[tuple[str, Any]]:
@@ -418,17 +417,10 @@ def add_load_hook(module: nn.Module, hook: Any) -> Any:
     return base._register_load_state_dict_pre_hook(module, hook)
 
 
-def compile_as_object(module: nn.Module) -> None:
-    """Lets PyTorch 2.4 compile a module with replaced methods. Later releases
-    treat all modules in this way."""
-    if torch.__version__ < "2.5":
-        vars(module)["torchdynamo_force_dynamic"] = True
-
-
 def forbid_access(tensors: Sequence[Tensor], message: str | None) -> None:
     """Makes each request for their memory's address raise. None undoes that.
 
-    It does nothing in PyTorch 2.4, or in a build without CUDA.
+    It does nothing in a build without CUDA.
     """
     for tensor in tensors if FORBIDS_ACCESS else ():
         storage = tensor.untyped_storage()._cdata

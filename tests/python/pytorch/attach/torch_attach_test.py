@@ -96,7 +96,7 @@ def test_bags_pool_as_in_pytorch(client, name, mode, padding):
         (ids, torch.arange(5 + has_last)),
         (torch.arange(5000).view(-1, 2) % 20,),
     ):
-        # With this option, PyTorch 2.4 drops the last bag of a matrix.
+        # With this option, older releases drop the last bag of a matrix.
         plain.include_last_offset = has_last and inputs[0].ndim == 1
         assert_close(served(*inputs), plain(*inputs))
     assert served(ids, offsets[: int(has_last)]).tolist() == []

@@ -3,7 +3,7 @@
 import paramo
 import pytest
 
-torch = pytest.importorskip("torch", minversion="2.6")
+torch = pytest.importorskip("torch")
 onnxruntime = pytest.importorskip("onnxruntime")
 
 from support.attached_shop import ITEMS, USERS, Towers, train  # noqa: E402

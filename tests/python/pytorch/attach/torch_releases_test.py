@@ -22,8 +22,6 @@ WRAPPERS = {
     "replicate": (replicate, {"workers": 1}),
     "external": (distribute, {"dense": "external"}),
 }
-if torch.__version__ < "2.5":
-    del WRAPPERS["external"]
 
 
 def build():

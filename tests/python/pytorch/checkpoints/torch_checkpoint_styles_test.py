@@ -8,7 +8,7 @@ import paramo
 import pytest
 from support.combinations import covering_pairs
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 import torch.distributed.checkpoint as dcp  # noqa: E402
 from pytorch.fixtures.checkpoint_savers import start_save  # noqa: E402

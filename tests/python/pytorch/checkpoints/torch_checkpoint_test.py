@@ -147,7 +147,6 @@ def test_a_scheduled_rate_of_another_run_needs_the_scheduler(address, name):
         made = remote.distribute(model, plain, cluster, name=name, **options)
         return model, made, scheduler
 
-    pytest.importorskip("torch", minversion="2.5")
     with paramo.connect(address) as cluster:
         model, optimizer, scheduler = start("a")
         with optimizer:

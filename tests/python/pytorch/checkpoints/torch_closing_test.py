@@ -12,7 +12,7 @@ from support import young_cluster
 from support.combinations import covering
 from support.rank_pool import RankPool
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from closing_script import Net, Script, expected, stored, work  # noqa: E402
 

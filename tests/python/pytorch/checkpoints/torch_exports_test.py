@@ -18,11 +18,10 @@ young_clusters, address, cluster = young_cluster.FIXTURES
 
 TRAIN = "step step step"
 LEFT_OUT = "the cluster keeps the trained weights, and not the module's "
-HAS_EXTERNAL = torch.__version__ >= "2.5"
 # A placement, and whether the model has a table.
 SERVERS = [("no job", True), ("bsp", False)]
 GROUPS = [("hybrid", True), ("replicate", False)]
-SETTINGS = [*SERVERS, *GROUPS, *[("external", True)] * HAS_EXTERNAL]
+SETTINGS = [*SERVERS, *GROUPS, ("external", True)]
 
 
 @pytest.fixture(scope="module")
@@ -201,7 +200,6 @@ def train_shards_and_cast(address, name):
             script.play(f"{TRAIN} cast close")
 
 
-@pytest.mark.skipif(torch.__version__ < "2.9", reason="FSDP2 over Gloo")
 def test_a_cast_of_sharded_layers_is_an_export(ranks, address, name):
     ranks.run(1, train_shards_and_cast, address, name)
     assert_holds(stored(address, name), TRAIN)
@@ -315,7 +313,7 @@ def test_an_optimizer_without_a_model_ignores_a_cast(cluster, name):
     torch.testing.assert_close(model.dense(), trained, rtol=0, atol=0)
 
 
-@pytest.mark.parametrize("dense", ["servers", *["external"] * HAS_EXTERNAL])
+@pytest.mark.parametrize("dense", ["servers", "external"])
 def test_a_start_names_the_layers_that_the_cluster_lacks(
     cluster, name, capsys, dense
 ):

@@ -75,8 +75,6 @@ def start(request, client, name, monkeypatch):
 
 @pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
 def test_the_state_is_listed_but_not_saved_copied_or_loaded(start, dense):
-    if dense == "external":
-        pytest.importorskip("torch", minversion="2.5")
     model, optimizer = start(dense)
     with optimizer:
         state = model.state_dict()
@@ -128,7 +126,6 @@ def test_accelerate_prepares_the_optimizer(client, name, monkeypatch):
 def test_transformers_trains_and_saves_the_model(
     client, name, tmp_path, monkeypatch
 ):
-    pytest.importorskip("torch", minversion="2.7")
     hf = pytest.importorskip("transformers")
     monkeypatch.setattr("paramo.torch.table.checkpoint._INLINE_BYTES_MAX", 9)
     config = hf.BertConfig(

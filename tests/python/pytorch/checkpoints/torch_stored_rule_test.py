@@ -21,8 +21,7 @@ from random_edits import IDS, Ranker, values_of  # noqa: E402
 
 young_clusters, address, cluster = young_cluster.FIXTURES
 
-PLACEMENTS = ["servers", "allreduce", "replicate"]
-PLACEMENTS += ["external"] * (torch.__version__ >= "2.5")
+PLACEMENTS = ["servers", "allreduce", "replicate", "external"]
 LAST_EDITS = [*edits.STORABLE, *edits.CASTS, *edits.RESTRUCTURINGS]
 STEP = "step"
 ORIGINALS = {"body.weight": "body.parametrizations.weight.original"}

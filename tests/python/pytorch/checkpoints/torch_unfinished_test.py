@@ -83,8 +83,6 @@ def build(seed, rows=ROWS):
 
 
 def start(model, cluster, name, **options):
-    if options.get("dense") == "external":
-        pytest.importorskip("torch", minversion="2.5")
     plain = torch.optim.Adagrad(model.parameters(), 0.1)
     options = {"name": name, "existing": "resume", **options}
     return remote.distribute(model, plain, cluster, **options)

@@ -23,7 +23,6 @@ def run_example(environment, *arguments):
     runpy.run_path(str(EXAMPLES / "pipeline_torch.py"), run_name="__main__")
 
 
-@pytest.mark.skipif(torch.__version__ < "2.7", reason="no scale_grads")
 def test_two_pipelines_end_where_one_process_does(
     cluster, name, processes, monkeypatch
 ):

@@ -5,13 +5,13 @@ import copy
 
 import paramo
 import paramo.torch as remote
-import pytest
 import torch
 import torch.distributed.checkpoint as dcp
 from torch import distributed, nn
-from torch.distributed import fsdp, pipelining
+from torch.distributed import pipelining
 from torch.distributed.algorithms._checkpoint import checkpoint_wrapper
 from torch.distributed.checkpoint import state_dict as states
+from torch.distributed.fsdp import fully_shard
 from torch.distributed.tensor import parallel
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils.data import DataLoader
@@ -93,17 +93,6 @@ def stored_weights(address, name, is_tied=True, **options):
         return weights | {"items.weight": model.items(torch.arange(ROWS)) + 0}
 
 
-def fully_shard(module, **options):
-    if torch.__version__ < "2.9":
-        pytest.skip("this release's FSDP2 does not average over Gloo")
-    return fsdp.fully_shard(module, **options)
-
-
-def require_pipelines():
-    if torch.__version__ < "2.10":
-        pytest.skip("older pipeline schedules can hang or abort over Gloo")
-
-
 class Stack(contextlib.ExitStack):
     """A rank's model, wrappers and optimizer.
 
@@ -115,8 +104,6 @@ class Stack(contextlib.ExitStack):
     def __init__(self, kind, address, name, make=plain_optimizer, **options):
         super().__init__()
         self.kind, self.is_pipelined = kind, kind.startswith("pp")
-        if self.is_pipelined:
-            require_pipelines()
         self.model = self.module = Net(is_tied=kind != "pp")
         self._shard(distributed.get_world_size())
         self.plain, self.scheduler = make(self.model)

@@ -11,9 +11,9 @@ import pytest
 import torch
 import torch.distributed.checkpoint as dcp
 import transformers as hf
-from external_model import fully_shard
 from torch import distributed, nn
 from torch.distributed.checkpoint import state_dict as states
+from torch.distributed.fsdp import fully_shard
 from torch.distributed.tensor import DTensor
 
 Model, Trainer = hf.Qwen4ExpForCausalLM, hf.Trainer  # imported on first use

@@ -4,10 +4,10 @@ import paramo
 import paramo.torch as remote
 import torch
 import transformers as hf
-from external_model import fully_shard
 from language_model import TOKENS, hasher_of
 from torch import distributed, nn
 from torch.distributed.checkpoint import state_dict as states
+from torch.distributed.fsdp import fully_shard
 
 BYTES_MIN = 4096  # of a table; the n-grams have more, and the tokens less
 

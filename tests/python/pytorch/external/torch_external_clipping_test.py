@@ -8,7 +8,7 @@ from unittest import mock
 import paramo
 import pytest
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from external_model import STEPS, Stack, is_last_rank, one_process  # noqa: E402
 from paramo.torch.cpu_group import CpuGroup  # noqa: E402

@@ -5,7 +5,7 @@ from importlib.util import find_spec
 import pytest
 from support.rank_pool import RankPool
 
-torch = pytest.importorskip("torch", minversion="2.7")
+torch = pytest.importorskip("torch")
 from external_model import (  # noqa: E402
     EPOCH_STEPS,
     one_process,

@@ -13,7 +13,7 @@ import pytest
 from support.snapshots import cli
 from support.waiting import wait_until
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 import torch.distributed.checkpoint as dcp  # noqa: E402
 from pytorch.fixtures.checkpoint_savers import SAVERS, start_save  # noqa: E402

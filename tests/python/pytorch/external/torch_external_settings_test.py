@@ -11,7 +11,7 @@ from unittest import mock
 import paramo
 import pytest
 
-torch = pytest.importorskip("torch", minversion="2.7")
+torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 import torch.distributed.checkpoint as dcp  # noqa: E402
 from external_model import ROWS, STEPS, Net, Stack, one_process  # noqa: E402

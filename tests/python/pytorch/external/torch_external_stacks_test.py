@@ -4,7 +4,7 @@ import paramo
 import pytest
 from support.rank_pool import die
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 from external_model import (  # noqa: E402
     BATCH,
     EPOCH,

@@ -7,21 +7,20 @@ from unittest import mock
 import paramo
 import pytest
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from external_model import (  # noqa: E402
     STEPS,
     Net,
     Stack,
-    fully_shard,
     is_last_rank,
     loss_of,
     one_process,
     plain_optimizer,
-    require_pipelines,
 )
 from torch import distributed, nn  # noqa: E402
 from torch.distributed import pipelining  # noqa: E402
+from torch.distributed.fsdp import fully_shard  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel  # noqa: E402
 
 pytest_plugins = ["external_fixtures"]
@@ -334,7 +333,6 @@ def train_traced(address, name):
 
 
 def test_a_traced_pipeline_equals_one_process(ranks, address, name):
-    require_pipelines()
     results = ranks.run(2, train_traced, address, name)
     assert_all_equal(results, one_process(STEPS, is_tied=False))
 
@@ -359,13 +357,6 @@ def train_alone(address, name):
 
 def test_one_process_needs_no_process_group(address, name):
     assert_all_equal([train_alone(address, name)], one_process(STEPS))
-
-
-def test_pytorch_2_4_is_refused(monkeypatch):
-    plain = torch.optim.SGD((model := Net()).parameters())
-    monkeypatch.setattr(torch, "__version__", type(torch.__version__)("2.4.1"))
-    with pytest.raises(ValueError, match="needs PyTorch 2.5"):
-        remote.distribute(model, plain, dense="external")
 
 
 def start_with_own_release(address, name):

@@ -4,7 +4,7 @@ import pytest
 from support.jobs import cli
 from support.waiting import wait_until
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from external_model import (  # noqa: E402
     STEPS,

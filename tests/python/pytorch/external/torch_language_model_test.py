@@ -7,7 +7,7 @@ from typing import NamedTuple
 import pytest
 from support.rank_pool import RankPool
 
-pytest.importorskip("torch", minversion="2.7")
+pytest.importorskip("torch")
 pytestmark = pytest.mark.skipif(
     not find_spec("accelerate"), reason="the frameworks are not installed"
 )

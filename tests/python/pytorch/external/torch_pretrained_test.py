@@ -8,7 +8,7 @@ import pytest
 
 import paramo
 
-torch = pytest.importorskip("torch", minversion="2.7")
+torch = pytest.importorskip("torch")
 hf = pytest.importorskip("transformers")
 lightning = pytest.importorskip("pytorch_lightning")
 

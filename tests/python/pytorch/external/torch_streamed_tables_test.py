@@ -12,7 +12,7 @@ import pytest
 from support.jobs import run_workers
 from support.rank_pool import RankPool
 
-torch = pytest.importorskip("torch", minversion="2.7")
+torch = pytest.importorskip("torch")
 hf = pytest.importorskip("transformers", minversion="5.27")
 
 import paramo.torch as remote  # noqa: E402

@@ -11,7 +11,7 @@ import paramo
 import pytest
 from support import young_cluster
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from pytorch.fixtures.hashed_model import (  # noqa: E402
     Net,

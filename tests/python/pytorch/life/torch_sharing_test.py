@@ -5,7 +5,7 @@ import pytest
 from support import young_cluster
 from support.jobs import cli, run_workers
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 from pytorch.fixtures.hashed_model import (  # noqa: E402
     PLACEMENTS,
     Net,

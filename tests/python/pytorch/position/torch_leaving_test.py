@@ -10,7 +10,7 @@ import pytest
 from support import young_cluster
 from support.combinations import covering_pairs
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 
 import position_runs  # noqa: E402
 from paramo.torch import Sampler  # noqa: E402

@@ -11,7 +11,7 @@ from support.storage_cluster import FAILOVER, PATIENT
 
 import paramo
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 from support.replicas import in_threads  # noqa: E402
 from torch import nn  # noqa: E402
 

@@ -10,7 +10,7 @@ from support.waiting import TIMEOUT
 
 import paramo
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 from pytorch.runs import epoch_script  # noqa: E402
 from pytorch.runs.epoch_script import (  # noqa: E402
     IN_LOOP,

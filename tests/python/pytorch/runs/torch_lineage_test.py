@@ -4,7 +4,7 @@ import paramo
 import pytest
 from support import young_cluster
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 import torch.distributed.checkpoint as dcp  # noqa: E402
 from pytorch.fixtures import hashed_model  # noqa: E402

@@ -32,8 +32,6 @@ RUNS = {
     "hybrid": (2, PLACEMENTS["hybrid"]),
     "replicate": (2, PLACEMENTS["replicate"]),
 }
-if torch.__version__ < "2.5":
-    del RUNS["external"]
 
 
 class Site(contextlib.ExitStack):

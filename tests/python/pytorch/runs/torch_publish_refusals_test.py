@@ -5,7 +5,7 @@ import pytest
 import paramo
 from paramo.errors import FailedPrecondition
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 from torch import nn  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402

@@ -21,7 +21,7 @@ from support.waiting import wait_until
 
 import paramo
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 from support.replicas import die  # noqa: E402
 from torch import nn  # noqa: E402
 

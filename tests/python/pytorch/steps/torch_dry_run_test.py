@@ -213,8 +213,6 @@ def test_recomputation_gets_no_rows_of_an_earlier_step(train):
 @pytest.mark.parametrize("wrapper", ["ddp", "fsdp"])
 def test_a_wrapped_module_is_refused_before_its_hooks(train, request, wrapper):
     fsdp = pytest.importorskip("torch.distributed.fsdp")
-    if wrapper == "fsdp" and not hasattr(fsdp, "fully_shard"):
-        pytest.skip("this PyTorch lacks FSDP2")
     store = distributed.HashStore()
     layer, calls = nn.Linear(1, 1), []
 
@@ -238,7 +236,6 @@ def test_a_wrapped_module_is_refused_before_its_hooks(train, request, wrapper):
     assert not calls
 
 
-@pytest.mark.skipif(torch.__version__ < "2.6", reason="it lacks set_stance")
 def test_compiled_code_is_watched_too(train):
     graphs = []
 

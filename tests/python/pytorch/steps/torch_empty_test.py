@@ -71,8 +71,6 @@ def train(address, name, placement):
 
 @pytest.mark.parametrize("placement", PLACEMENTS)
 def test_two_ranks_match_pytorch(ranks, address, name, placement):
-    if placement == "external":
-        pytest.importorskip("torch", minversion="2.5")
     optimizer = sparse_adam(plain := make_model())
     for sizes in SIZES:
         optimizer.zero_grad()

@@ -124,7 +124,7 @@ def test_random_loop_matches_pytorch(address, name, seed, workers):
     torch.set_num_threads(1)
     model, data = Model(rng), torch.randint(12, (STEPS, 2, 4, 3))
     features = {feature for feature in FEATURES if rng.random() < 0.5}
-    if torch.__version__ < "2.14":  # plain PyTorch 2.4 fails in these loops
+    if torch.__version__ < "2.14":  # plain PyTorch may fail in these loops
         if model.bag.mode == "sum":
             features.discard("freeze")
         if "Adagrad" in repr(OPTIMIZERS[seed % len(OPTIMIZERS)]):

@@ -6,7 +6,7 @@ import pytest
 
 import paramo
 
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 hf = pytest.importorskip("transformers", minversion="5.27")
 
 from support.lookup_models import count_waits, weights_of  # noqa: E402

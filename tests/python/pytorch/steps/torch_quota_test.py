@@ -88,7 +88,6 @@ def test_a_refused_step_changes_nothing(
 ):
     with contextlib.ExitStack() as stack:
         if placement == "external":
-            pytest.importorskip("torch", minversion="2.5")
             store = torch.distributed.FileStore(str(tmp_path / "ranks"), 1)
             torch.distributed.init_process_group(
                 "gloo", store=store, rank=0, world_size=1

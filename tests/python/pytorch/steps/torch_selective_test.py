@@ -304,8 +304,6 @@ def test_a_batched_pass_names_its_table_and_a_remedy(models, name):
 
 @pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
 def test_second_order_steps_match_or_are_refused(cluster, name, dense):
-    if dense == "external":
-        pytest.importorskip("torch", minversion="2.5")
     second_order.compare(cluster, name, dense)
 
 

@@ -13,8 +13,7 @@ import paramo
 from paramo import _core
 from paramo.step_meter import StepMeter
 
-# PyTorch 2.4 makes other calls of its own, and cannot use dense="external".
-torch = pytest.importorskip("torch", minversion="2.5")
+torch = pytest.importorskip("torch")
 
 from support.step_calls import WIDTH, Recommender, count_calls  # noqa: E402
 from torch import distributed, nn  # noqa: E402

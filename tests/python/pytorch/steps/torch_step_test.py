@@ -523,7 +523,6 @@ def histories(seed):
     return torch.nested.nested_tensor_from_jagged(ids, offsets)
 
 
-@pytest.mark.skipif(torch.__version__ < "2.6", reason="torch.nn lacks this")
 @pytest.mark.parametrize("prefetch", [None, "learned", "keys"])
 def test_jagged_ids_match_pytorch(client, name, prefetch):
     class History(nn.Module):

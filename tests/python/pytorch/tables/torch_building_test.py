@@ -35,7 +35,7 @@ def constant_rows(weight):
 
 
 def by_inverse_erf(weight):
-    """Truncates at two deviations, as timm and PyTorch 2.4 do."""
+    """Truncates at two deviations, as timm does."""
     values = weight.data.uniform_(-0.9545, 0.9545).erfinv_()
     values.mul_(0.1 * 2**0.5).add_(1).clamp_(min=0.8 - 1e-5, max=1.2 + 1e-5)
 
@@ -140,8 +140,6 @@ def test_other_writes_need_the_option_init(start, cause):
 @pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
 @pytest.mark.parametrize("kind", [nn.Embedding, nn.EmbeddingBag])
 def test_a_huge_embedding_trains_like_a_plain_one(start, dense, kind):
-    if dense == "external" and torch.__version__ < "2.5":
-        pytest.skip("this placement needs PyTorch 2.5")
     ones = partial(init.constant_, val=1)
     with remote.building():
         model = Model(ones, HUGE, kind)

@@ -35,10 +35,9 @@ def train(embedding, share):
 if __name__ == "__main__":
     warnings.simplefilter("error", paramo.torch.DifferenceWarning)
     distributed.init_process_group("gloo")
-    if torch.__version__ >= "2.5":
-        torch.testing.assert_close(
-            train(paramo.torch.Embedding, distributed.get_rank()),
-            train(nn.Embedding, slice(None)))
+    torch.testing.assert_close(
+        train(paramo.torch.Embedding, distributed.get_rank()),
+        train(nn.Embedding, slice(None)))
     table = paramo.torch.Embedding(9, 2)
     with paramo.torch.distribute(table, torch.optim.SGD(table.parameters()),
                                  name="reduced"):

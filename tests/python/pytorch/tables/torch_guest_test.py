@@ -50,7 +50,7 @@ source = open(paramo.torch.private.__file__).read()
 names = re.findall(r'_find\(\s*"(.*?)",\s*"(\w+)"', source)
 assert len(names) > 15
 if "skip(" in inspect.getsource(torch._dynamo.decorators.disable):
-    names.remove(("torch._dynamo.decorators", "skip"))  # PyTorch 2.4 needs it
+    names.remove(("torch._dynamo.decorators", "skip"))  # PyTorch needs it
 for module, name in names:
     vars(importlib.import_module(module)).pop(name, None)
 for name in [x for x in sys.modules if x.startswith("paramo.torch")]:

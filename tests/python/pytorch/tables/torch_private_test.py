@@ -3,6 +3,7 @@
 import datetime
 import functools
 import re
+import runpy
 import warnings
 from pathlib import Path
 
@@ -136,7 +137,7 @@ def test_a_mode_sees_operators():
 def test_export_passes_fake_tensors():
     class Asking(nn.Module):
         def forward(self, x):
-            return x + isinstance(x, private.EXPORT_INPUTS)
+            return x + isinstance(x, private.FakeTensor)
 
     exported = torch.export.export(Asking(), (torch.zeros(1),), strict=False)
     assert exported.module()(torch.zeros(1)) == 1
@@ -261,8 +262,13 @@ def test_only_compilation_runs_within_the_compiler():
 def test_a_module_with_a_replaced_call_compiles():
     model = nn.Sequential(layer := nn.Sequential(nn.Identity()))
     vars(layer)[private.CALL] = functools.partial(layer.forward)
-    private.compile_as_object(layer)
     assert torch.compile(model, backend="eager")(torch.ones(1)) == 1
+
+
+def test_an_older_pytorch_is_refused_at_the_import(monkeypatch):
+    monkeypatch.setattr(torch, "__version__", "2.9.1+cpu")
+    with pytest.raises(ImportError, match="2.10 or later, not 2.9.1"):
+        runpy.run_path(private.__file__)
 
 
 def test_fake_tensors_are_made_within_their_package():
@@ -316,7 +322,6 @@ def test_ddp_shows_its_output_and_searches_another(monkeypatch):
     assert model.bias.grad == 4 and model.weight.grad is None
 
 
-@pytest.mark.skipif(torch.__version__ < "2.7", reason="it lacks FSDP2")
 def test_the_wrappers_tell_their_mesh_their_join_and_their_child():
     from torch.distributed.algorithms._checkpoint import checkpoint_wrapper
     from torch.distributed.fsdp import MixedPrecisionPolicy, fully_shard

@@ -29,16 +29,7 @@ from pytorch.fixtures.reset_model import (  # noqa: E402
 from torch import nn, optim  # noqa: E402
 
 close = functools.partial(torch.testing.assert_close, atol=1e-4, rtol=1e-4)
-needs_external = pytest.mark.skipif(
-    torch.__version__ < "2.5", reason="this placement needs PyTorch 2.5"
-)
-placed = pytest.mark.parametrize(
-    "placement",
-    [
-        pytest.param(x, marks=[needs_external] * (x == "external"))
-        for x in PLACEMENTS
-    ],
-)
+placed = pytest.mark.parametrize("placement", PLACEMENTS)
 
 
 @pytest.fixture
@@ -286,7 +277,6 @@ def test_a_job_resets_without_its_first_worker(address, cluster, name):
     assert (cluster.table(f"{name}.rows.table").pull(IDS) == 1).all()
 
 
-@needs_external
 def test_ranks_under_ddp_reset_once(ranks, address, name):
     first, second = ranks.run(2, reset_model.epochs_on_rank, address, name)
     close(first, second)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from support.processes import TORCH_PYTHON
 
-pytest.importorskip("torch", minversion="2.5")
+pytest.importorskip("torch")
 
 # These compare results, and count neither requests nor operators.
 TESTS = {

@@ -96,7 +96,6 @@ def guard(model: nn.Module, follower: Follower, owner: Any) -> None:
         # `forward`, so only the others have a guard for direct calls of that.
         call = GuardedMethod(module, private.CALL, follower, owner)
         vars(module)[private.CALL] = call
-        private.compile_as_object(module)
         # A plain table opens a request itself.
         is_plain = follower.is_started and type(module) in _PLAIN_TABLES
         if call._has_tables and not (

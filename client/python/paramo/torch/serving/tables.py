@@ -90,7 +90,7 @@ class ServedTables:
 
 
 def _check_ids(ids: Tensor, table: str) -> None:
-    if private.tracing_state() or isinstance(ids, private.EXPORT_INPUTS):
+    if private.tracing_state() or isinstance(ids, private.FakeTensor):
         raise refusal(
             f"the lookup in {table} cannot be traced",
             "export the result of attached.dense_part",

@@ -107,8 +107,7 @@ class Recorder(private.TorchDispatchMode):
             undo.callback(random.setstate, random.getstate())
             undo.callback(np.random.set_state, np.random.get_state(False))
             # A compiled graph would hide its operators.
-            if hasattr(torch.compiler, "set_stance"):  # since PyTorch 2.6
-                undo.enter_context(torch.compiler.set_stance("force_eager"))
+            undo.enter_context(torch.compiler.set_stance("force_eager"))
             undo.enter_context(register_module_forward_pre_hook(self._enter))
             undo.callback(setattr, running, "recorder", running.recorder)
             running.recorder = self

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import importlib
-import inspect
 import os
 import pickle
 import warnings
@@ -117,12 +116,11 @@ def _open_distributed(path: Path) -> dict[str, Entry]:
         planner = dcp.DefaultLoadPlanner(
             flatten_state_dict=False, flatten_sharded_tensors=False
         )
-        # Before PyTorch 2.7, only the older function reads without the peers.
-        is_new = "no_dist" in inspect.signature(dcp.load).parameters
-        load = dcp.load if is_new else dcp.load_state_dict
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
-            load(state, storage_reader=reader, planner=planner, no_dist=True)
+            dcp.load(
+                state, storage_reader=reader, planner=planner, no_dist=True
+            )
         return state[name]
 
     reader = dcp.FileSystemReader(path)

@@ -80,7 +80,7 @@ class Deferred(Tensor):
         tensor._wait = wait
         return tensor
 
-    # PyTorch 2.4 would compile this method when a compiled function calls it.
+    # A compiled function that calls this method must not compile it.
     @classmethod
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def __torch_dispatch__(
