@@ -21,7 +21,7 @@ from paramo.internal import Link, Membership
 from paramo.job import Job
 from paramo.table import Table
 from paramo.torch.cpu_group import CpuGroup, count_calls
-from paramo.torch.messages import warn
+from paramo.torch.messages import invalid, warn
 from paramo.torch.private import collectives_of, tree_map_only
 from paramo.torch.registry import registry
 
@@ -489,20 +489,32 @@ def await_process_group(cluster: Cluster, job: str, workers: int) -> None:
 
 
 def count_workers(workers: int | None) -> int:
-    """Returns `workers=`, whose default is $WORLD_SIZE, or else the size of the
-    process group."""
+    """Returns `workers=`, whose default is the size of the process group, or
+    else $WORLD_SIZE. Some platforms count pods in that variable.
+
+    Raises:
+        InvalidArgument: the two defaults disagree.
+    """
     if workers is not None:
         return workers
-    if (size := os.getenv("WORLD_SIZE", "")).isdecimal():
-        return max(int(size), 1)
-    return distributed.get_world_size() if has_process_group() else 1
+    text = os.getenv("WORLD_SIZE", "")
+    launched = max(int(text), 1) if text.isdecimal() else None
+    if not (distributed.is_available() and distributed.is_initialized()):
+        return launched or 1
+    size = distributed.get_world_size()
+    if launched not in (None, size):
+        raise invalid(
+            f"$WORLD_SIZE is {launched}, but the process group has {size}",
+            f"pass workers={size}, or however many workers train this model",
+        )
+    return size
 
 
 def launcher_rank(workers: int) -> int | None:
-    """Returns $RANK, or else the rank in the process group, if the launcher has
+    """Returns the rank in the process group, or else $RANK, if the launcher has
     started this many workers."""
+    if has_process_group() and distributed.get_world_size() == workers:
+        return distributed.get_rank()
     rank = os.getenv("RANK", "")
-    if rank.isdecimal() and os.getenv("WORLD_SIZE") == str(workers):
-        return int(rank)
-    is_known = has_process_group() and distributed.get_world_size() == workers
-    return distributed.get_rank() if is_known else None
+    is_known = rank.isdecimal() and os.getenv("WORLD_SIZE") == str(workers)
+    return int(rank) if is_known else None

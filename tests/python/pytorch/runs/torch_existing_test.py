@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import sys
 import threading
 from concurrent import futures
 
@@ -355,6 +356,49 @@ def test_a_restarted_sweep_does_not_resume_a_later_trial(start, relaunch):
     fail(start(None, "reset", seed=1), BATCHES[:2])
     relaunch(1)
     with (run := start(None, "reset")).optimizer:
+        run.train(BATCHES).assert_has(BATCHES)
+
+
+@pytest.mark.parametrize("placement", ["servers", "job"])
+def test_a_requeue_under_torchrun_continues(start, relaunch, monkeypatch):
+    monkeypatch.setenv("TORCHELASTIC_RUN_ID", "first agent")
+    relaunch(0)
+    fail(start(None, "reset"), BATCHES[:2])
+    monkeypatch.setenv("TORCHELASTIC_RUN_ID", "second agent")
+    relaunch(1)
+    with pytest.warns(match="the launcher has restarted it"):
+        run = start(None, "reset", seed=1)
+    with run.optimizer:
+        run.train(BATCHES[2:]).assert_has(BATCHES)
+
+
+@pytest.mark.parametrize("placement", ["servers"])
+def test_a_requeued_script_gives_no_fold_the_model_of_another(
+    start, relaunch, monkeypatch
+):
+    relaunch(0)
+    monkeypatch.setattr(sys, "argv", ["train.py", "--fold=1"])
+    fail(start(None, "reset", seed=1), BATCHES[:2])
+    relaunch(1)
+    monkeypatch.setattr(sys, "argv", ["train.py", "--fold=0"])
+    with (run := start(None, "reset")).optimizer:
+        run.train(BATCHES).assert_has(BATCHES)
+
+
+@pytest.mark.parametrize("placement", ["servers", "replicate"])
+def test_a_world_size_that_the_process_group_contradicts_is_refused(
+    start, monkeypatch, request
+):
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
+    store = torch.distributed.HashStore()
+    torch.distributed.init_process_group(
+        "gloo", store=store, rank=0, world_size=1
+    )
+    request.addfinalizer(torch.distributed.destroy_process_group)
+    with pytest.raises(paramo.InvalidArgument, match="pass workers=1"):
+        start(None)
+    with (run := start(None, workers=1)).optimizer:
         run.train(BATCHES).assert_has(BATCHES)
 
 

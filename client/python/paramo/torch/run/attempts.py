@@ -98,7 +98,7 @@ class Attempt:
         """Keeps the restart of this refused start from passing for one of an
         earlier launch. `torchrun` may give all launches the same id."""
         if self.mark and self._earlier and not self._may_restart:
-            if self.mark["id"] == self._earlier["id"]:
+            if launch.is_same_launch(self._earlier, self.mark):
                 self._store.write(run={"launch": None})
 
     def note_step(self) -> None:

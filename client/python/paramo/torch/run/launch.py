@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import secrets
 import socket
+import sys
+import zlib
 from pathlib import Path
 from typing import Any
 
@@ -13,22 +16,31 @@ _TOKEN = secrets.token_hex(8)  # a restarted container has the same process id
 
 
 def mark() -> dict[str, Any] | None:
-    """Describes this attempt, if a launcher may make another."""
+    """Describes this attempt, if a launcher may make another.
+
+    `id` and `attempt` are those of the innermost launcher. Slurm requeues a
+    whole batch script, which may run several programs on one model, so the mark
+    also has Slurm's count and a checksum of the command line.
+    """
     process = f"{_TOKEN}/{os.getpid()}"
+    job = os.getenv("SLURM_JOB_ID")
+    requeues = _count("SLURM_RESTART_COUNT")
+    found: dict[str, Any]
     if launch := os.getenv("PARAMO_LAUNCH"):
-        return {"id": launch, "process": process}
-    for name, count in (
-        ("TORCHELASTIC_RUN_ID", "TORCHELASTIC_RESTART_COUNT"),
-        ("SLURM_JOB_ID", "SLURM_RESTART_COUNT"),
-    ):
-        if launch := os.getenv(name):
-            attempt = os.getenv(count, "")
-            found: dict[str, Any] = {"id": launch}
-            found["attempt"] = attempt.isdecimal() and int(attempt)
-            if name.startswith("TORCHELASTIC") and (slot := _slot()):
-                found |= {"slot": slot, "occupant": process}
-            return found
-    return None
+        found = {"id": launch, "process": process}
+    elif launch := os.getenv("TORCHELASTIC_RUN_ID"):
+        found = {"id": launch, "attempt": _count("TORCHELASTIC_RESTART_COUNT")}
+        if slot := _slot():
+            found |= {"slot": slot, "occupant": process}
+    elif job:
+        found = {"id": job, "attempt": requeues}
+    else:
+        return None
+    if job:
+        found |= {"job": job, "requeues": requeues}
+    # torch.distributed.launch gives each rank its own argument.
+    words = [x for x in sys.argv if not re.match("--local[-_]rank=", x)]
+    return found | {"command": zlib.crc32(ascii(words).encode())}
 
 
 def finished(own: dict[str, Any] | None) -> dict[str, Any] | None:
@@ -43,7 +55,12 @@ def restarts(earlier: dict[str, Any] | None, own: Any) -> bool:
     An agent of `torchrun` counts only the failures of its own workers. After a
     failure elsewhere, or when a host joins, it restarts them at the same count.
     """
-    if not (earlier and own) or own["id"] != earlier["id"]:
+    if not (earlier and own and _has_same_command(earlier, own)):
+        return False
+    if "job" in own and own["job"] == earlier.get("job"):
+        if own["requeues"] > earlier["requeues"]:
+            return True
+    if own["id"] != earlier["id"]:
         return False
     if "slot" in own and own["slot"] == earlier.get("slot"):
         if own["occupant"] != earlier["occupant"]:
@@ -54,15 +71,34 @@ def restarts(earlier: dict[str, Any] | None, own: Any) -> bool:
 
 def may_restart(earlier: dict[str, Any] | None, own: Any) -> bool:
     """As `restarts`, but also true if only another host's worker can tell."""
-    if not (earlier and own) or own["id"] != earlier["id"]:
+    if not (earlier and own and _has_same_command(earlier, own)):
         return False
     has_hosts = os.getenv("LOCAL_WORLD_SIZE") != os.getenv("WORLD_SIZE")
-    return restarts(earlier, own) or ("slot" in own and has_hosts)
+    is_unclear = own["id"] == earlier["id"] and "slot" in own and has_hosts
+    return is_unclear or restarts(earlier, own)
+
+
+def is_same_launch(earlier: dict[str, Any], own: dict[str, Any]) -> bool:
+    """Whether a later attempt of `own` could count as `earlier` again."""
+    has_same_job = "job" in own and own["job"] == earlier.get("job")
+    is_same = has_same_job or own["id"] == earlier["id"]
+    return is_same and _has_same_command(earlier, own)
 
 
 def is_repeated() -> bool:
-    """Whether the launcher counts a restart, for a run that keeps no mark."""
-    return bool((mark() or {}).get("attempt"))
+    """Whether a launcher counts a restart, for a run that keeps no mark."""
+    own = mark() or {}
+    return bool(own.get("attempt") or own.get("requeues"))
+
+
+def _has_same_command(earlier: dict[str, Any], own: dict[str, Any]) -> bool:
+    """The stored marks of release 0.11.0 have no command."""
+    return earlier.get("command") in (None, own["command"])
+
+
+def _count(variable: str) -> int:
+    text = os.getenv(variable, "")
+    return int(text) if text.isdecimal() else 0
 
 
 def _slot() -> str | None:
