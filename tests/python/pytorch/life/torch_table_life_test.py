@@ -58,11 +58,10 @@ def table_of(cluster, model):
 def test_models_do_not_share_an_unnamed_table(train, address):
     assert train("a", "reset") == [-1]
     assert train("a", "resume") == [-2]
-    with pytest.warns(Warning, match="gets its own"):
-        assert train("b", "reset") == [-1]
+    assert train("b", "reset") == [-1]
     assert train("a", "resume") == [-3]
     with paramo.connect(address) as cluster:
-        assert cluster.table("embedding").pull([7]) == -3
+        assert cluster.table("a.rows.x").pull([7]) == -3
         cluster.models.delete("a")
     assert train("b", "resume") == [-2]
 
@@ -85,7 +84,9 @@ def test_a_new_budget_keeps_the_table_and_its_pending_keys(train, address):
 
 def test_a_module_can_ask_for_the_unnamed_table_of_another_model(train):
     assert train("a", "reset") == [-1]
-    assert train("b", "reset", existing="resume") == [-2]
+    with pytest.warns(Warning, match="It has .*a.rows.x.*pass it as name="):
+        assert train("c", "reset", existing="resume") == [-1]
+    assert train("b", "reset", existing="resume", name="a.rows.x") == [-2]
 
 
 def test_an_adapted_table_keeps_the_limits_that_are_not_named(train, address):

@@ -23,7 +23,7 @@ from paramo.torch.model.values import decode, encode
 from paramo.torch.names import table_name
 from paramo.torch.run.job_listing import JobListing
 from paramo.torch.run.stop_request import RunStopped
-from paramo.torch.team import Task, Team
+from paramo.torch.team import Task, Team, launcher_rank
 
 
 class GroupTeam(Team):
@@ -145,8 +145,10 @@ class GroupTeam(Team):
 
 
 def own_rank(options: dict[str, Any]) -> int | None:
-    """Returns the `rank` that the program has passed, or else $RANK."""
-    rank = str(options.get("rank", os.getenv("RANK", "")))
+    """Returns the `rank` that the program has passed, or the launcher's."""
+    launched = launcher_rank(options["size"])
+    default = os.getenv("RANK", "") if launched is None else launched
+    rank = str(options.get("rank", default))
     return int(rank) if rank.isdecimal() else None
 
 

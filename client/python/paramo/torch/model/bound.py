@@ -15,8 +15,8 @@ from torch import Tensor, nn
 from paramo.cluster import Cluster
 from paramo.errors import ParamoError, SchemaMismatch
 from paramo.internal import Link
-from paramo.torch.messages import ADAPT, say, warn
-from paramo.torch.model import numbered, values
+from paramo.torch.messages import ADAPT, say
+from paramo.torch.model import values
 from paramo.torch.model.manifest import Entry, Manifest, retire
 from paramo.torch.model.parts import Parts, fits, shape_of
 from paramo.torch.model.publisher import Publisher
@@ -27,6 +27,8 @@ from paramo.torch.registry import registry
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.sharing import Sharing
 from paramo.torch.table.spec import Winner
+
+_NUMBERED = re.compile(r"embedding(-\d+)?")
 
 
 class BoundModel:
@@ -314,10 +316,8 @@ class BoundModel:
             if isinstance(error, SchemaMismatch):
                 error.message = error.message.partition("; open it as")[0]
                 error.hint = ADAPT
-                if names[table] not in self.parts.tables and re.search(
-                    r"^(?!.*shape: ).*\bdim: ", error.message
-                ):
-                    error.hint = 'pass block="auto" to keep the stored blocks'
+                if names[table] not in self.parts.tables:
+                    error.hint += '. For another block=, pass block="auto"'
 
     def _table_of(self, name: str, rows: Rows) -> str:
         if name in self._own_tables:
@@ -327,26 +327,20 @@ class BoundModel:
         if entry and entry.table and entry.placement == "table":
             if rows.spec.is_bounded or entry.declared == declared:
                 return entry.table
-            if numbered.continues(rows, entry):
+            # A default name's number can differ between two runs of a model.
+            was_numbered = _NUMBERED.fullmatch(entry.declared or "")
+            if rows.spec.is_numbered and was_numbered:
                 return entry.table
             # A converted layout does not say what the program called the table.
             if not entry.declared and entry.table.endswith(declared):
                 return entry.table
-        # The table of a closed module may also be that of another model.
-        path = name.removesuffix("weight").rstrip(".")
-        separate = table_name(f"{self.name}.rows.{path}")
-        if rows.is_closed:
-            return separate
+        # Another model may have the table of a closed module, or may choose the
+        # same default name at the same time.
         declared = rows.target.declared_table
-        if owner := numbered.find_owner(rows, self.name, self.parts.tables):
-            if owner != self.name and rows.name != separate:
-                warn(
-                    f"model {owner!r} has the table {declared!r}, so "
-                    f"{name} of model {self.name!r} gets its own. Give the "
-                    f'module name="{declared}" to share that table, or '
-                    "another name= to confirm this"
-                )
-            return separate
+        is_open = rows.table is not None and rows.name == declared
+        if rows.is_closed or (rows.spec.is_numbered and not is_open):
+            path = name.removesuffix("weight").rstrip(".")
+            return table_name(f"{self.name}.rows.{path}")
         return rows.name if rows.spec.is_bounded else declared
 
     def _merged(

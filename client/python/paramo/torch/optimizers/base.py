@@ -359,6 +359,19 @@ class RunOptimizer(torch.optim.Optimizer):
         run unfinished."""
         self._paramo_run.end(reason_of(error[1]), error[1])
 
+    def __deepcopy__(self, memo: dict[int, Any]) -> None:
+        """A copy of a module that holds its optimizer, as a LightningModule
+        does, is no part of the run, and has None in its place."""
+        model = self._paramo_run.state.model
+        if model is None or id(model.module) not in memo:
+            self.__getstate__()
+
+    def __getstate__(self) -> Any:
+        raise invalid(
+            "Paramo's optimizer cannot be pickled or copied",
+            "save its state_dict",
+        )
+
     def _paramo_adopt(self, run: Run[Any]) -> None:
         self._paramo_run = run
         schedulers = extras.attached(self, run.state.extras.values())

@@ -228,8 +228,5 @@ class ExternalOptimizer(RunOptimizer):
         lines += (f"  table {x}" for x in run.pipeline.tables.names.values())
         return "\n".join(lines)
 
-    def __getstate__(self) -> Any:
-        raise invalid("a worker cannot be pickled", "save the state_dict")
-
 
 scaling.handle_overflows(ExternalOptimizer)

@@ -296,14 +296,13 @@ class ReplicatedOptimizer(RunOptimizer):
         self._paramo_run.end(Reason.LEAVE, error)
 
     def __repr__(self) -> str:
+        """Lists the tables, if there are any."""
+        names = self._paramo_run.pipeline.tables.names.values()
         return (
             f"{type(self).__name__} {self.name!r} of "
             f"{type(self.optimizer).__name__}: rank {self.rank} of {self.size} "
             f"at step {self.steps}"
-        )
-
-    def __getstate__(self) -> Any:
-        raise invalid("a worker cannot be pickled", "save the state_dict")
+        ) + "".join(f"\n  table {x}" for x in names)
 
 
 scaling.handle_overflows(ReplicatedOptimizer)

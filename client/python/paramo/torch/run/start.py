@@ -261,6 +261,9 @@ def _check_shared_tables(
     for rows in tables.unbound_rows():
         if rows.spec.is_bounded or rows.name in known:
             continue
+        asks_for_default = rows.spec.is_derived and not rows.spec.is_numbered
+        if asks_for_default and not rows.target.find():
+            rows.warn_of_similar_tables()
         if rows.winner is not Winner.LOCAL:
             if changes := rows.target.differences(rules.get(rows)):
                 model.sharing.check(

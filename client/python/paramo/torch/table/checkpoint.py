@@ -135,7 +135,7 @@ def load_rows(
 ) -> None:
     """Makes the saved rows the only ones. Existing rows keep their moments."""
     rows.checks.watch(None)
-    rows.checks.saved_rows.note_load()
+    rows.checks.saved_rows.note_load(entries.values())
     if team_of(rows.cluster).keeps_rows:
         return
     rows.loaded_origin = metadata.get("origin")

@@ -78,7 +78,7 @@ def choose_moments(
     if initial := table.rule_params.get(INITIAL_SUM):
         # TorchRec starts from a mean over the row, which is rounded.
         chosen &= ~np.isclose(slots["square_sum"], initial, atol=0).all(1)
-    if initial or slots.get("step"):
+    if initial or np.any(slots.get("step", 0)):
         chosen |= _read(table, keys)[0].numpy()
     return keys[chosen], {
         name: x[chosen] if np.ndim(x) else x for name, x in slots.items()

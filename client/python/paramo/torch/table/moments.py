@@ -98,6 +98,8 @@ def check(rows: Rows, state: dict[str, Any]) -> None:
     count = next((len(x) for x in state.values() if np.ndim(x)), 0)
     size = rows.count if rows.spec.is_bounded and rows.count else count
     shapes = translate.state_shapes(table.rule, torch.Size([size, rows.dim]))
+    if translate.STEPS_BEHIND in state:
+        shapes[translate.STEPS_BEHIND] = (size,)
     if "keys" in state:
         widths = {"keys": 1, "step": 1, **table.slots}
         shapes = {name: (count, width) for name, width in widths.items()}
@@ -189,8 +191,8 @@ def _sorted_by_key(state: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _read(rows: Rows) -> dict[str, Tensor] | None:
-    """Returns the moments in PyTorch's format if that format loses nothing, or
-    else the slots and steps by key. Returns None if the rows exceed 1 GiB."""
+    """Returns the moments in PyTorch's format if a plain optimizer could have
+    them, or else the slots and steps by key. Returns None beyond 1 GiB."""
     table = rows.source()
     state: dict[str, Tensor] = {}
     if table.slots:
@@ -208,15 +210,25 @@ def _as_state(rows: Rows, moments: dict[str, Any]) -> dict[str, Tensor]:
     if not len(keys := moments["keys"]):
         return {}
     ids = checkpoint.dense_keys(rows, torch.from_numpy(keys))
-    # Adam counts steps per row, which PyTorch's format cannot hold.
-    if ids is None or rows.pusher.has_own_rule or moments["step"].any():
+    is_counting = table.rule in translate.COUNTING
+    pusher = rows.pusher
+    has_other_steps = pusher.has_sparse_adam or not is_counting
+    if (
+        ids is None
+        or pusher.has_own_rule
+        or (has_other_steps and moments["step"].any())
+    ):
         return {name: torch.from_numpy(x) for name, x in moments.items()}
-    for name, width in table.slots.items() if len(keys) < len(ids) else ():
+    for name in ("step", *table.slots) if len(keys) < len(ids) else ():
         stored = moments[name]
-        moments[name] = np.zeros((len(ids), width), np.float32)
+        moments[name] = np.zeros((len(ids), *stored.shape[1:]), stored.dtype)
         moments[name][keys] = stored
     shape = torch.Size([len(ids), rows.dim])
-    return translate.to_torch(table.rule, table.rule_params, moments, shape)
+    state = translate.to_torch(table.rule, table.rule_params, moments, shape)
+    if (steps := moments["step"]).any():
+        lag = int(state["step"]) - torch.from_numpy(steps)
+        state[translate.STEPS_BEHIND] = lag.float()
+    return state
 
 
 def _write(rows: Rows, state: dict[str, Any]) -> None:

@@ -39,7 +39,7 @@ def admit_reset(rows: Rows) -> bool:
         FailedPrecondition: another model uses the table.
     """
     rows.check_writable()
-    if rows.table is None:
+    if not rows.loads_in_place:
         return True
     if not rows.role.admit_reset(rows.name):
         return False

@@ -44,6 +44,7 @@ by_handle: weakref.WeakValueDictionary[int, Rows] = (
     weakref.WeakValueDictionary()
 )
 _numbers = itertools.count()
+_COPIED_BYTES_MAX = 1 << 30
 
 
 def all_rows() -> list[Rows]:
@@ -144,14 +145,11 @@ class Rows:
             is_numbered=False,
             is_derived=False,
         )
-        options = {**self.target.options, "seed": self.seed}
-        if self.target.keeps_init(self.source()):
-            options["init"] = initializer_of(self.source())
         other = Rows(
             self.cluster,
             spec,
             pusher.rule if pusher.has_own_rule else None,
-            options,
+            self.target.options | self._initial_options(),
         )
         other.local.staged = stored
         other.local.padding = self.local.padding
@@ -171,7 +169,7 @@ class Rows:
 
     @property
     def loads_in_place(self) -> bool:
-        """Returns whether a load changes the cluster's table at once. The
+        """Returns whether a load or a write changes the cluster's table. The
         cluster's dense layers would not follow the table of a run that has
         ended."""
         is_detached = self.role.is_detached and not self.owner()
@@ -282,7 +280,7 @@ class Rows:
                 table = found
                 self.local.clear()
             elif resumes and not (awaited or self.spec.is_bounded):
-                self._warn_of_similar_tables()
+                self.warn_of_similar_tables()
         self._back(Staged(table := table or self.target.blank()))
         return table
 
@@ -457,6 +455,9 @@ class Rows:
             result: the operator's result, if these are only its changed rows.
         """
         self.check_writable()
+        self.checks.saved_rows.note_change()
+        if self._has_left_table():
+            self._keep_own_copy()
         self.local.note_write(keys, values)
         if (table := self.table) and self.local.staged is None:
             whole = result or Result(None, keys, values)
@@ -476,16 +477,53 @@ class Rows:
         """Gives all rows new values from `init`, without holding the rows."""
         if not admit_reset(self):
             return
-        if self.table is not None:
+        self.checks.saved_rows.note_change()
+        if self.loads_in_place:
             TableReset(self, init, zeroes_padding).run(all_rows())
-        elif not self._ignores_initial_rows():
-            self.target.is_init_inferred |= init != self.target.options["init"]
-            self.target.options["init"] = init
+        elif self._has_left_table() or not self._ignores_initial_rows():
+            self._reset_locally(init, zeroes_padding)
+
+    def _reset_locally(self, init: Initializer, zeroes_padding: bool) -> None:
+        target = self.target
+        target.is_init_inferred |= init != target.options["init"]
+        target.options["init"] = init
+        if self.table is not None:
+            target.options["seed"] = target.seed_after_reset(self.table)
+        if self.table is not None or self.is_closed:
+            keys = torch.arange(0, device="cpu")
+            self.stage((keys, torch.empty(0, self.dim, device="cpu")))
+        else:
             self.local.clear()
             self._unbind()
-            if zeroes_padding and (padding := self.local.padding):
-                self.local.padding = padding[0], torch.zeros_like(padding[1])
-                self.local.keep_only_padding()
+        if zeroes_padding and (padding := self.local.padding):
+            self.local.padding = padding[0], torch.zeros_like(padding[1])
+            self.local.keep_only_padding()
+
+    def _has_left_table(self) -> bool:
+        """Whether it still reads the table of a run that has ended."""
+        return self.table is not None and not self.loads_in_place
+
+    def _keep_own_copy(self) -> None:
+        """Downloads the stored rows, so that a write changes only the module,
+        as it does for the dense layers."""
+        keys = self.stored_keys(_COPIED_BYTES_MAX // (4 * self.dim))
+        if keys is None:
+            raise invalid(
+                f"the run has ended, so a write to {self.name} must stay in "
+                "the module, but its rows exceed 1 GiB",
+                "write before close(), or within a new run",
+            )
+        stored = self.stored(keys)
+        assert stored is not None
+        self.target.options |= self._initial_options()
+        self.stage(stored)
+
+    def _initial_options(self) -> dict[str, Any]:
+        """Returns those that give another table the same initial rows."""
+        options: dict[str, Any] = {"seed": self.seed}
+        if self.target.keeps_init(self.source()):
+            options["init"] = initializer_of(self.source())
+        return options
 
     def _holder(self) -> Table | None:
         """Returns the table of the stored rows, or None if they are staged."""
@@ -556,14 +594,16 @@ class Rows:
         self.was_resumed = found
         return found
 
-    def _warn_of_similar_tables(self) -> None:
+    def warn_of_similar_tables(self) -> None:
         if names := [
             x["name"]
             for x in self.cluster.tables()
             if x["name"].endswith(f".rows.{self.name}")
+            or (self.spec.is_derived and ".rows." in x["name"])
         ]:
             warn(
                 f"the cluster has no table {self.name!r} to resume, so all "
                 f"rows have initial values. It has {', '.join(names)}; to "
-                "read a model that distribute trains, call attach"
+                "train one of those, pass it as name=. To read a model that "
+                "distribute trains, call attach"
             )

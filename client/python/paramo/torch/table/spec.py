@@ -19,7 +19,7 @@ class TableSpec:
     declared: the name that the program has given to the table.
     count: `num_embeddings`.
     is_bounded: its module was converted, so keys must be below `count`.
-    is_numbered: `declared` is a default; see `model.numbered`.
+    is_numbered: `declared` is a default, which a model replaces.
     is_copy: `copy.deepcopy` has made it.
     is_derived: `declared` is a default, so the table's name starts with the
         certificate's prefix as well.

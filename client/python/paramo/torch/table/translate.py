@@ -39,6 +39,9 @@ ROW_SLOTS = {
 }
 # The rules that count the steps of each row.
 COUNTING = ("adam", "adamw", "partial_rowwise_adam")
+# Those rules count each row's steps. This entry, [n], has how many fewer a row
+# has than "step". PyTorch ignores it, and its own steps leave it right.
+STEPS_BEHIND = "steps_behind"
 # PyTorch's name for each slot, by rule.
 _SLOTS = {
     "momentum": {"velocity": "momentum_buffer"},
@@ -269,6 +272,9 @@ def from_torch(
     }
     if rule in COUNTING:
         slots["step"] = int(state.get("step", 0))
+        if (lag := state.get(STEPS_BEHIND)) is not None:
+            steps = slots["step"] - lag.cpu().double().round().long()
+            slots["step"] = steps.clamp(min=0).numpy()
     return slots
 
 
