@@ -207,7 +207,7 @@ def attempt(dense, address, name, counts, agent, finishes=False):
     }
     slot = f"{agent}/{distributed.get_rank()}/{launch._slot()}"
     warnings.filterwarnings("ignore", ".*the launcher has restarted it")
-    warnings.filterwarnings("ignore", ".*start from the program's values")
+    warnings.filterwarnings("ignore", ".*keep_tables=True accepts that")
     model = nn.Sequential(Net().items)
     plain = torch.optim.SGD(model.parameters(), 0.1)
     with (

@@ -22,7 +22,7 @@ from paramo.torch.allreduce.member import Member, Request
 from paramo.torch.allreduce.pace import GroupPace
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.saves import Saves
-from paramo.torch.allreduce.startup import Startup
+from paramo.torch.allreduce.startup import MIXED, Startup
 from paramo.torch.allreduce.team import GroupTeam, join_group, own_rank
 from paramo.torch.allreduce.update import Update
 from paramo.torch.model.bound import BoundModel
@@ -41,6 +41,7 @@ from paramo.torch.run.save_facts import (
 )
 from paramo.torch.run.save_plan import NO_LAYERS, REQUESTS, SavePlan
 from paramo.torch.run.state import RunState
+from paramo.torch.run.step_match import StepMatch
 
 
 @dataclass(frozen=True)
@@ -53,6 +54,7 @@ class Options:
     outer: Outer | None
     kinds: Mapping[str, str] | None
     bucket_bytes: int
+    keep_tables: bool
 
 
 class OnWorkers(Placement):
@@ -73,6 +75,7 @@ class OnWorkers(Placement):
             self.replica.extras.append(self._local)
             self.replica.anchors = self._local.anchors
         self._saves = Saves(self._model, self.replica, state)
+        self._match = StepMatch(state, options.keep_tables)
         self._is_interrupted = False
 
     @property
@@ -130,6 +133,11 @@ class OnWorkers(Placement):
                 self._model.resume_tables()
                 state.pipeline.tables.bind()
             self._team.takes_loads = not steps
+            mixed = not member.is_late and self._model.store.run().get(MIXED)
+            if mixed:
+                state.decision.learn(is_mixed=True)
+                subject = f"the dense layers of {state.name!r}"
+                self._match.await_load(f"{subject} {mixed}")
         if self._local:  # its first update may come after it has left
             member.is_leader = member.group.rank == 0
             self._local.adopt_weights()
@@ -138,6 +146,10 @@ class OnWorkers(Placement):
             cleanup.enter_context(add_hook(self._model.module, hook))
         self.update.watch_optimizers(cleanup)
         cleanup.callback(setattr, self._team, "is_open", False)
+
+    def before_step(self) -> None:
+        if self._match.check():
+            self._model.store.write(run={MIXED: None})
 
     def agrees_to_stop(self, is_idle: bool) -> bool:
         if self._member.tally.stops or self._member.group.size == 1:
@@ -166,6 +178,7 @@ class OnWorkers(Placement):
         )
 
     def inspect(self, facts: SaveFacts) -> SaveFacts:
+        self.before_step()
         return facts
 
     def elect(
@@ -236,6 +249,8 @@ class OnWorkers(Placement):
         if is_stopping:
             self._member.tally.stops = False
             self._saves.iteration.settle()
+        else:
+            self.before_step()
         if self._local:  # the outer step must not move the program's weights
             with self._state.last_step.without_changes():
                 self._team.end_period()

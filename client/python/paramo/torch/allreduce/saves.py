@@ -66,7 +66,6 @@ class Saves:
         self._replica = replica
         self._guard = state.guard
         self._periodic = state.periodic
-        self._label = state.label
         self._has_tables = state.policy.has_tables
         self.timing = state.timing
         self._progress = replica.progress
@@ -141,8 +140,7 @@ class Saves:
 
     def begin_snapshot(self) -> None:
         """Records the tables' step, since a restored run deletes its job."""
-        if self._label:
-            self._store.write(run={"left_at": self._progress.steps})
+        self._store.write(run={"left_at": self._progress.steps})
 
     def end_snapshot(self) -> None:
         """Call this after the cut, before the tables take another step."""
@@ -202,11 +200,10 @@ class Saves:
             if is_old and content is Content.NOTHING:
                 return True
             if is_old:
-                is_spare = not (preemption.is_exiting() or self._is_expected())
                 parts = self._last_parts(content, shares_buffers)
-                self._write(parts, self._step_clock, is_spare)
+                self._write(parts, self._step_clock)
                 self._periodic.note_saved()
-            if self._has_tables and self._label:  # the next run deletes the job
+            if self._has_tables:  # the next run may delete the job
                 self._store.write(run={"left_at": self._progress.steps})
         except Exception as error:  # also a state that cannot be pickled
             warn(f"step {self._progress.steps} was not saved: {error}")
@@ -250,10 +247,8 @@ class Saves:
         return self._replica.parts(in_step, last_step.values())
 
     def _is_expected(self) -> bool:
-        """Returns whether the program has asked for saves."""
-        return bool(self._periodic.every) or (
-            self._store.has_replica() and not self._store.run().get("spare")
-        )
+        """Returns whether the program relies on saves."""
+        return bool(self._periodic.every) or self._store.has_replica()
 
     def _state(self) -> list[Any]:
         return [self.clock(), self._replica.parts(in_step=True)]
@@ -277,11 +272,9 @@ class Saves:
         self,
         parts: list[Any],
         clock: int,
-        is_spare: bool = False,
         check: Check | None = None,
         **run: Any,
     ) -> None:
-        """Commits a save. A start loads a spare one only if it must resume."""
         progress = Position(**parts[1]["progress"])
         records = {}
         fault_point("run.save.writing")
@@ -293,7 +286,6 @@ class Saves:
             check,
             clock=clock,
             step=progress.steps,
-            spare=is_spare or None,
             **run,
         )
         fault_point("run.save.written")

@@ -9,10 +9,10 @@ from paramo.model_state import difference
 from paramo.torch.allreduce.saves import Save
 from paramo.torch.allreduce.team import GroupTeam
 from paramo.torch.data.position import PLACEMENT, Position
-from paramo.torch.data.stored import RECORD, StoredKeeper
-from paramo.torch.messages import invalid, say, warn
+from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.messages import invalid, warn
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.model.store import REPLICA, Phase
+from paramo.torch.model.store import Phase
 from paramo.torch.names import positional_tensors
 from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.placement import StartPlacement
@@ -20,6 +20,10 @@ from paramo.torch.run.plan import Source, StartPlan
 from paramo.torch.run.state import RunState
 from paramo.torch.table import combined
 from paramo.torch.table.spec import Winner
+
+# The run's field that says how its dense layers differ from its tables. It
+# outlasts saves and restarts, until the program repairs or accepts that state.
+MIXED = "mixed"
 
 
 class Startup(StartPlacement):
@@ -61,7 +65,7 @@ class Startup(StartPlacement):
         saved = self._saved
         has_clock = self._job and self._job.first_clock
         return not self._model.store.phase() or bool(
-            saved and (saved.steps or has_clock) and not self._is_spare()
+            saved and (saved.steps or has_clock)
         )
 
     def reset(self, plan: StartPlan) -> None:
@@ -113,7 +117,6 @@ class Startup(StartPlacement):
             has_moments=run.get("moments", True),
             has_rate=not (saved and self._is_changed(plan, saved.training)),
             steps=saved.steps if saved else None,
-            is_spare=self._is_spare(),
             is_adapted=bool(run.get("adapted")),
             tables_steps=self._tables_steps(plan, saved),
         )
@@ -123,9 +126,6 @@ class Startup(StartPlacement):
         saves = self._saves
         saved = self._saved
         self._saved = None
-        if saved and plan.discards_save:
-            self._discard_spare(saved)
-            saved = None
         self.check(plan, saved)
         has_moments = plan.moments.dense is Source.CLUSTER
         is_loaded = saved is not None and plan.weights.dense is Source.CLUSTER
@@ -135,8 +135,9 @@ class Startup(StartPlacement):
             self._load_adapted(model.store.run(), plan.renews)
         if self._loaded and not is_loaded:
             self._replica.load_own(self._loaded, takes_residuals=True)
+        run: dict[str, Any] = {}
         if self._job:
-            self._choose_rows(plan, saved)
+            run[MIXED] = self._choose_rows(plan, saved)
             self._pipeline.tables.bind()
         elif plan.adapts and not self._progress.data:
             self._take_stored_position()
@@ -146,11 +147,10 @@ class Startup(StartPlacement):
         is_current = saved and (plan.renews or saves.clock() >= saved.clock)
         with model.store.combining():
             if self._job and not (is_loaded and is_current):
-                saves.save()
+                saves.save(left_at=self._progress.steps)
             saves.residuals.resume(has_moments)
-            model.record(
-                run={"phase": Phase.UNFINISHED.value, "owner": saves.owner}
-            )
+            run |= {"phase": Phase.UNFINISHED.value, "owner": saves.owner}
+            model.record(run=run)
 
     def _is_changed(self, plan: StartPlan, saved: Any) -> bool:
         return plan.adapts and saved["signature"] != self._replica.signature()
@@ -161,19 +161,6 @@ class Startup(StartPlacement):
             renewed = self._replica.renewed(saved)
             return renewed | {"progress": saved["progress"]}
         return self._replica.renewed(saved) if plan.renews else saved
-
-    def _is_spare(self) -> bool:
-        return bool(self._model.store.run().get("spare"))
-
-    def _discard_spare(self, saved: Save) -> None:
-        """A program that never asked for a save starts as it would without."""
-        say(
-            f"{self._model.name!r} starts from this program's values, "
-            f"although its last run ended at step {saved.steps}. To continue "
-            'an interrupted run, pass run= or existing="resume"'
-        )
-        fields = dict.fromkeys(["spare", "clock", "step"])
-        self._model.store.write(dict.fromkeys([*REPLICA, RECORD]), run=fields)
 
     def _load_save(self, saved: Save, moments: bool, plan: StartPlan) -> None:
         optimizer = self._replica.optimizer
@@ -221,9 +208,9 @@ class Startup(StartPlacement):
             return steps
         return steps + now - saved.clock if now >= max(saved.clock, 1) else None
 
-    def _choose_rows(self, plan: StartPlan, saved: Save | None) -> None:
-        """Gives the tables their planned rows, and warns if those rows may be
-        of another step than the dense layers."""
+    def _choose_rows(self, plan: StartPlan, saved: Save | None) -> str | None:
+        """Gives the tables their planned rows. If those rows may be of another
+        step than the dense layers, it returns a description of that."""
         own = plan.facts.early.steps
         if saved is None:
             for rows in self._pipeline.tables.own_rows() if own else ():
@@ -233,10 +220,8 @@ class Startup(StartPlacement):
                         f"of step {own}, but {rows.name} does not, and may be "
                         "from another step. Load it too, before distribute"
                     )
-            return
+            return None
         assert plan.facts.saved is not None
-        name = self._model.name
-        steps = saved.steps
         tables = plan.facts.saved.tables_steps
         self._pipeline.tables.keep_rows()
         if plan.weights.tables is not Source.CLUSTER:
@@ -244,20 +229,10 @@ class Startup(StartPlacement):
                 if rows in self._pipeline.tables.names:
                     rows.role.admit(rows.loaded_origin)
                     rows.winner = Winner.LOCAL  # undoes `keep_rows`
-        elif tables != max(own, steps):
-            source = "their save" if own <= steps else "this worker's file"
-            cause = "a new run" if plan.renews else "a deleted job"
-            if self._model.store.run().get("unsaved_load"):
-                cause = "a load without a save"
-            doubt = (
-                f"may have other steps, of which {cause} leaves no record"
-                if tables is None
-                else f"are at step {tables}"
-            )
-            warn(
-                f"the dense layers of {name!r} resume from {source} of step "
-                f"{max(own, steps)}, but the tables {doubt}. To make them "
-                "agree, load a newer checkpoint after distribute, restore a "
-                f"snapshot, or call {self._reset_run} and load any checkpoint "
-                "that includes the tables"
-            )
+            return None
+        steps = max(own, saved.steps)
+        has_layers = any(x.requires_grad for x in self._replica.parameters)
+        if tables == steps or not has_layers:
+            return self._model.store.run().get(MIXED)
+        found = "may have others" if tables is None else f"are at step {tables}"
+        return f"resume at step {steps}, but the tables {found}"

@@ -28,7 +28,6 @@ from paramo.torch.external.peer_waits import PeerWaits
 from paramo.torch.external.ranks import Ranks
 from paramo.torch.external.schedule import OwnSchedule
 from paramo.torch.external.snapshots import Snapshots
-from paramo.torch.external.step_match import StepMatch
 from paramo.torch.external.stopped_state import StoppedState
 from paramo.torch.external.team import RankTeam
 from paramo.torch.external.update import Update
@@ -50,6 +49,7 @@ from paramo.torch.run.save_facts import (
 )
 from paramo.torch.run.save_plan import SavePlan
 from paramo.torch.run.state import RunState
+from paramo.torch.run.step_match import StepMatch
 from paramo.torch.run.step import PROCEED, Step, Verdict
 from paramo.torch.run.table_role import RunRole
 from paramo.torch.step.pending import PendingStep
@@ -222,7 +222,10 @@ class External(Placement):
             self._stopped.load()
             self._needs_checkpoint = not self._stopped.has_all_moments()
         if progress.steps and not self._has_dense and self._needs_dense():
-            self.match.await_load()
+            self.match.await_load(
+                f"the tables of {state.name!r} resume at step {progress.steps}"
+                ", but the cluster has no dense layers of that step"
+            )
         team.settle = self.settle
         team.snapshots = self.snapshots = Snapshots(
             state, self._model, team, token, options.timeout

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 from paramo.errors import FailedPrecondition, NotFound
@@ -87,6 +87,37 @@ def update(store: ModelStore, change: Callable[[list[Entry]], object]) -> None:
         return _encode(runs[-RUNS_MAX:])
 
     store.edit(RUNS, edit)
+
+
+def finished_after(store: ModelStore, label: str | None) -> tuple[str, ...]:
+    """Lists the finished runs whose training came after that of this run."""
+    listed = read(store, since=label)
+    labels = [x["name"] for x in listed]
+    kept: list[Entry] = []
+    for entry in listed[labels.index(label) + 1 :] if label in labels else ():
+        # A reset has gone back to an earlier step.
+        kept = [x for x in kept if x["first_step"] < entry["first_step"]]
+        kept.append(entry)
+    return tuple(x["name"] for x in kept if x["finished"])
+
+
+def forget(store: ModelStore, labels: Collection[str]) -> None:
+    """Makes these labels new again.
+
+    Raises:
+        FailedPrecondition: some of them are not among the last runs.
+    """
+
+    def remove(listed: list[Entry]) -> None:
+        if listed[0]["name"] in labels:  # its number locates the earlier runs
+            raise FailedPrecondition(
+                f"model {store.name!r} cannot forget {len(labels)} runs",
+                action=f"load a checkpoint into model {store.name}",
+                hint='go back with `paramo model resume`, or existing="reset"',
+            )
+        listed[:] = [x for x in listed if x["name"] not in labels]
+
+    update(store, remove)
 
 
 def delete_job(store: ModelStore) -> None:

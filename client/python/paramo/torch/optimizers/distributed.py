@@ -52,7 +52,7 @@ class DistributedOptimizer(RunOptimizer):
     or by `close`, and with one worker also by `checkpoint` and `publish`. A
     load that includes tables is uploaded at once. With several workers, an
     upload takes one extra step, and warns under BSP if a peer trains meanwhile.
-    After `close`, a load changes only the local model.
+    After `close`, a load or a write changes only the local model.
 
     Args:
         optimizer: supplies the rule, the moments and the shared `param_groups`.
@@ -73,6 +73,9 @@ class DistributedOptimizer(RunOptimizer):
         existing: "resume" or "reset" weights that the cluster already has, or
             "adapt" them to a changed `model`. A trained model needs this
             argument, except in a restart or while the job's workers train it.
+        abandon: lets a new label resume although the last run is unfinished,
+            which then cannot continue. It also lets a checkpoint discard later
+            runs that have finished, whose labels become new again.
         compress: "topk:RATIO" or "sign", for dense gradients. `state_dict`
             then includes this worker's residuals, and `close` stores them.
         model: makes this module a model in the cluster, with its buffers and
@@ -89,8 +92,8 @@ class DistributedOptimizer(RunOptimizer):
         SchemaMismatch: existing weights have another shape, rule or block.
         RunFinished: the run of this label has finished.
         FailedPrecondition: a trained model lacks `existing`, a reset without a
-            label may be the restart of killed workers, or another run is alive
-            or has replaced this one.
+            label may be the restart of killed workers, or another run is alive,
+            is unfinished or has replaced this one.
     """
 
     _paramo_run: Run[OnServers]
@@ -106,6 +109,7 @@ class DistributedOptimizer(RunOptimizer):
         workers: int | None = None,
         timeout: float = 1800.0,
         existing: str | None = None,
+        abandon: bool = False,
         compress: str | None = None,
         model: nn.Module | None = None,
         checkpoint_steps: int | None = 200,
@@ -173,6 +177,7 @@ class DistributedOptimizer(RunOptimizer):
                 checkpoint_steps,
                 label,
                 timeout,
+                abandon,
             )
         )
         wrapped.link(self, made.pipeline.tables)

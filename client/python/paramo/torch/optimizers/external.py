@@ -84,6 +84,7 @@ class ExternalOptimizer(RunOptimizer):
         name: str,
         run: str | None = None,
         existing: str | None = None,
+        abandon: bool = False,
         mesh: Any = None,
         keep_tables: bool = False,
         scheduler: Any = None,
@@ -121,6 +122,7 @@ class ExternalOptimizer(RunOptimizer):
             None,
             run,
             timeout,
+            abandon,
         )
         self._paramo_adopt(made)
         self._paramo_checkpoints = Checkpoints(made)

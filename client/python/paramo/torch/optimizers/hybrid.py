@@ -34,6 +34,10 @@ class HybridOptimizer(ReplicatedOptimizer):
     Args:
         existing: as for `DistributedOptimizer`.
         sync: None or `BSP()`.
+        keep_tables: after all workers were killed, the run goes on with the
+            last saved dense layers, although the tables have further steps.
+            Otherwise `step`, `checkpoint`, `publish` and `close` raise
+            FailedPrecondition until the program has loaded a checkpoint.
         options: those of `ReplicatedOptimizer`, except for `max_workers` and
             local steps.
     """
@@ -53,6 +57,7 @@ class HybridOptimizer(ReplicatedOptimizer):
         existing: str | None = None,
         sync: Sync | None = None,
         checkpoint_steps: int | None = 200,
+        keep_tables: bool = False,
         **options: Any,
     ) -> None:
         given = [f"{x}=" for x in _UNSUPPORTED if options.get(x) is not None]
@@ -64,6 +69,7 @@ class HybridOptimizer(ReplicatedOptimizer):
                 "see the hybrid in docs/strategies/collectives.md",
             )
         options.update(existing=existing, checkpoint_steps=checkpoint_steps)
+        options["keep_tables"] = keep_tables
         super().__init__(model, optimizer, cluster, **options)
 
     @property

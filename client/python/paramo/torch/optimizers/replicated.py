@@ -63,7 +63,7 @@ class ReplicatedOptimizer(RunOptimizer):
         name: of the model in the cluster.
         run: a label, as for `DistributedOptimizer`. With it, `checkpoint_steps`
             is 200 by default.
-        existing: as for `DistributedOptimizer`.
+        existing, abandon: as for `DistributedOptimizer`.
         scheduler, scaler: a learning-rate scheduler and a `GradScaler`.
         state: further objects with `state_dict` and `load_state_dict`.
         steps, epoch: of a checkpoint that the program has loaded, unless the
@@ -71,8 +71,7 @@ class ReplicatedOptimizer(RunOptimizer):
             start from the state of the one with the most steps.
         checkpoint_steps: saves the state in the cluster at this interval. An
             unfinished run resumes from there after all workers have stopped.
-            The last step is always saved on leaving, but without this option
-            or a call of `checkpoint`, only `existing="resume"` loads it.
+            The last step is always saved on leaving.
         compress: "f16", "bf16" or "powersgd:RANK".
         local_steps: the workers exchange only their displacement after this
             many steps, which `outer` applies as a gradient (DiLoCo).
@@ -117,6 +116,7 @@ class ReplicatedOptimizer(RunOptimizer):
         name: str = "model",
         run: str | None = None,
         existing: str | None = None,
+        abandon: bool = False,
         scheduler: Any = None,
         scaler: Any = None,
         state: Iterable[Any] = (),
@@ -133,6 +133,7 @@ class ReplicatedOptimizer(RunOptimizer):
     ) -> None:
         # The base class would copy what this one shares with `optimizer`.
         policy = self._paramo_policy
+        keeps = policy.has_tables and bool(network.pop("keep_tables", False))
         _check_arguments(model, optimizer, policy, local_steps, outer, network)
         optimizer = combined.unwrap(optimizer, "allreduce")
         cluster = cluster or default_cluster()
@@ -154,7 +155,7 @@ class ReplicatedOptimizer(RunOptimizer):
         )
         check_count("bucket_bytes", bucket_bytes)
         given = Options(
-            network, compress, local_steps, outer, kinds, bucket_bytes
+            network, compress, local_steps, outer, kinds, bucket_bytes, keeps
         )
         made = Run(
             functools.partial(OnWorkers, options=given),
@@ -169,6 +170,7 @@ class ReplicatedOptimizer(RunOptimizer):
             checkpoint_steps,
             label,
             timeout,
+            abandon,
         )
         self._paramo_adopt(made)
 

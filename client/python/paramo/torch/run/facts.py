@@ -22,7 +22,9 @@ class Occasion(enum.Enum):
     RELAUNCH = enum.auto()  # no label, but the launcher has restarted the run
     CONTINUED = enum.auto()  # no label, but `continue_run` was called
     NEW = enum.auto()  # no worker has taken a step with the label
-    RESTART = enum.auto()
+    RESTART = enum.auto()  # the label is that of the last run, if unfinished
+    REPLACED = enum.auto()  # the same, but a later run has begun
+    FINISHED = enum.auto()  # the run of the label has finished
 
 
 class Survey(NamedTuple):
@@ -50,7 +52,6 @@ class Saved(NamedTuple):
     Attributes:
         has_rate: the saved state sets the learning rate.
         steps: the step of a group's save, or None if there is no such save.
-        is_spare: the program had not asked for that save.
         is_adapted: an adaptation has written the dense layers.
         tables_steps: the step of a hybrid's tables, if that is known.
     """
@@ -59,7 +60,6 @@ class Saved(NamedTuple):
     has_moments: bool = True
     has_rate: bool = False
     steps: int | None = None
-    is_spare: bool = False
     is_adapted: bool = False
     tables_steps: int | None = None
 
@@ -91,6 +91,7 @@ class Checkpoint(NamedTuple):
         last_step: the result of `Starts.last_step` for the checkpoint's start.
         is_forgotten: the checkpoint has steps of this run in this cluster, but
             the trained model does not know that the run has begun.
+        discards: the labels of the later runs that have finished.
     """
 
     model: str
@@ -98,6 +99,7 @@ class Checkpoint(NamedTuple):
     steps: int
     last_step: float | None = None
     is_forgotten: bool = False
+    discards: tuple[str, ...] = ()
 
 
 class LateState(NamedTuple):
@@ -133,6 +135,9 @@ class Facts(NamedTuple):
     Attributes:
         tables, parameters: the module's numbers of tables and dense parameters.
         is_rerun: the last attempt has failed, or this thread has just ended it.
+        abandons: `abandon=True` applies.
+        last_run: the label of the model's last run, while a label is admitted.
+        is_last_open: that run has trained, and could still continue.
         is_listed: an earlier start has listed the label, and took no step.
         is_trained: the stored model has taken a step. The start checks this
             only if the answer changes the action.
@@ -145,6 +150,8 @@ class Facts(NamedTuple):
         separate: the tables that do not follow the model, because they are
             shared or empty, or their modules have an `existing=` of their own.
         missing: the dense tensors that a resumed model has never stored.
+        is_mixed: a hybrid has resumed dense layers of another step than its
+            tables.
         keeps_tables: `keep_tables=True` applies.
         checkpoint: the origin of the weights that the script has loaded last.
         loaded_tables, loaded_parameters: the numbers of tables and dense
@@ -163,6 +170,9 @@ class Facts(NamedTuple):
     parameters: int
     early: Early
     is_rerun: bool = False
+    abandons: bool = False
+    last_run: str | None = None
+    is_last_open: bool = False
     occasion: Occasion = Occasion.UNKNOWN
     is_listed: bool = False
     survey: Survey = Survey(is_stored=False)
@@ -173,6 +183,7 @@ class Facts(NamedTuple):
     data: str = ""
     separate: tuple[str, ...] = ()
     missing: tuple[str, ...] = ()
+    is_mixed: bool = False
     keeps_tables: bool = False
     checkpoint: Checkpoint | None = None
     loaded_tables: int = 0

@@ -52,9 +52,11 @@ class RunHeartbeat:
         self._apart: Records | None = None  # on the heartbeats' connection
         self._leads: Callable[[], int] = lambda: 0
 
-    def claim(self, prepare: Callable[[], None]) -> None:
-        """Makes this run the model's. If the model has a job, one of the run's
-        workers calls `prepare`.
+    def claim(
+        self, check: Callable[[], None], prepare: Callable[[], None]
+    ) -> None:
+        """Makes this run the model's, unless `check` raises once the last run
+        has ended. If the model has a job, one of the workers calls `prepare`.
 
         The launcher's other ranks give rank 0 time to do so, because a commit
         that loses to another takes three times as long as one that wins.
@@ -65,6 +67,7 @@ class RunHeartbeat:
         hint = "wait until it has ended, or stop its workers"
         reads = _CLAIM_READS_MAX * (os.getenv("RANK", "0") != "0")
         while (version := self._await_end(hint)) is not None:
+            check()
             if reads:
                 reads -= 1
                 self._records.forget()
@@ -93,6 +96,11 @@ class RunHeartbeat:
     def version(self) -> int:
         """Returns a number that changes while a run without a job is alive."""
         return self._read()[1]
+
+    def is_foreign(self) -> bool:
+        """Returns whether no run has started since the model was copied,
+        restored or resumed from a version."""
+        return not self._read()[0]
 
     def has_lone_worker(self) -> bool:
         """Returns whether the last run has one worker and no job, and has not

@@ -9,13 +9,13 @@ from collections.abc import Callable
 from typing import Any
 
 from paramo._core import fault_point
-from paramo.errors import FailedPrecondition
 from paramo.internal import Link
-from paramo.torch.messages import invalid, say, warn
+from paramo.torch.messages import invalid, say
 from paramo.torch.model import runs
 from paramo.torch.model.store import ModelStore, Phase
+from paramo.torch.run.facts import Facts, Occasion, Survey
 from paramo.torch.run.heartbeat import RunHeartbeat
-from paramo.torch.run.plan import trained_model
+from paramo.torch.run.start_table import Action, Refusal, choose
 
 LABEL_CHARACTERS_MAX = 200
 FIRST = "first"  # stands for the name of a model's first optimizer
@@ -56,12 +56,14 @@ class Label:
 
     def __init__(
         self,
-        text: str,
+        facts: Facts,
         store: ModelStore,
         optimizer: str,
         heartbeat: RunHeartbeat,
     ) -> None:
-        self.text = text
+        assert facts.label
+        self.text = facts.label
+        self._facts = facts
         self._store = store
         self._heartbeat = heartbeat
         self._optimizer = optimizer
@@ -72,18 +74,20 @@ class Label:
         self._started_at = time.monotonic()
         self._is_checked = False
 
-    def admit(self, existing: str | None) -> None:
+    def admit(self) -> None:
         """Checks and claims the label, before the worker joins its peers.
+
+        The start asks the table again once it has surveyed the model. By then,
+        the claim has deleted the job of the last run, which may yet restart.
 
         Raises:
             RunFinished: the run has finished.
-            FailedPrecondition: another run is alive, or has replaced this one,
-                or a new label on a trained model lacks `existing`.
+            FailedPrecondition: another run is alive, or the table refuses.
         """
         self.check_open()
-        if not existing and self._follows_training():
-            raise trained_model(self._store.name, self.text)
-        self._heartbeat.claim(self._prepare)
+        if self._follows_training():
+            self._obey(Occasion.NEW, survey=Survey(is_stored=True))
+        self._heartbeat.claim(self._check_last_run, self._prepare)
         self._continue_model()
         runs.archive(self._store)
         fault_point("run.start.admitted")
@@ -100,34 +104,15 @@ class Label:
         # A label that is not among the earlier runs does not become one now.
         since = None if self._is_checked else self.text
         listed = runs.read(self._store, since)
-        name = self._store.name
         self._is_checked = self._find(listed) is None
         if (entry := self._find(listed)) is None:
             return
-        run = self._store.run()
-        if (  # the workers have ended it, and were killed before `finish`
-            run.get("phase") == Phase.FINISHED.value
-            and run.get("label") == self.text
-        ):
-            entry["finished"] |= _is_complete(entry, run["step"])
-            if entry["finished"]:
-                self.finish(run["step"], waits_for_peers=False)
-        if entry["finished"]:
-            say(
-                f"run {self.text!r} of model {name!r} has finished, so "
-                "nothing is trained. Pass another run= to train again, or "
-                "catch paramo.torch.RunFinished to go on"
-            )
-            raise RunFinished(0)
-        if entry is not listed[-1]:
-            raise FailedPrecondition(
-                f"run {self.text!r} did not finish, and run "
-                f"{listed[-1]['name']!r} has since changed model {name!r}",
-                action=f"continue run {self.text}",
-                hint="the model keeps the training of that run. To train all "
-                "its data again, pass another run=. Any new label ends the "
-                "last run, so evaluate with paramo.torch.attach",
-            )
+        if (steps := self._closed_at(entry)) is not None:
+            self.finish(steps, waits_for_peers=False)
+        if entry["finished"] or steps is not None:
+            self._obey(Occasion.FINISHED)
+        elif entry is not listed[-1]:
+            self._obey(Occasion.REPLACED, last_run=listed[-1]["name"])
 
     def is_new(self) -> bool:
         """Returns whether this optimizer has yet to take a step in the run."""
@@ -136,14 +121,6 @@ class Label:
 
     def begin(self, steps: int) -> None:
         """Lists the run, once `existing=` has been applied."""
-        for last in runs.read(self._store)[-1:]:
-            # A resumed version has its run as it was at the publish.
-            is_over = last["finished"] or "publishing" in last
-            if last["name"] != self.text and last["optimizers"] and not is_over:
-                say(
-                    f"run {last['name']!r} did not finish, and cannot "
-                    f"continue after run {self.text!r}"
-                )
 
         def add(listed: list[runs.Entry]) -> None:
             entry: runs.Entry | None = self._find(listed)
@@ -222,28 +199,47 @@ class Label:
         self._edit(end)
         self._heartbeat.note_finish()
 
-    def warn_of_skipped_runs(self, run: str | None) -> None:
-        """Warns if the load goes back behind a later run that has finished."""
-        if run == self.text:
-            return
-        listed = runs.read(self._store, since=run)
-        labels = [x["name"] for x in listed]
-        later = listed[labels.index(run) + 1 :] if run in labels else []
-        kept: list[runs.Entry] = []
-        for entry in later:  # a reset has gone back to an earlier step
-            kept = [x for x in kept if x["first_step"] < entry["first_step"]]
-            kept.append(entry)
-        if skipped := [repr(x["name"]) for x in kept if x["finished"]]:
-            warn(
-                f"the checkpoint is of run {run!r}, so the load discards the "
-                f"training of the later run(s) {', '.join(skipped[-5:])}, "
-                "which stay listed as finished. To train those again, undo "
-                "them with `paramo model resume`"
+    def _obey(self, occasion: Occasion, **known: Any) -> None:
+        """Raises if the table ends the start, given what the worker knows."""
+        facts = self._facts._replace(occasion=occasion, **known)
+        if isinstance(outcome := choose(facts), Refusal):
+            raise outcome.error(facts)
+        if outcome is Action.EXIT:
+            say(
+                f"run {self.text!r} of model {facts.name!r} has finished, so "
+                "nothing is trained. Pass another run= to train again, or "
+                "catch paramo.torch.RunFinished to go on"
             )
+            raise RunFinished(0)
+
+    def _check_last_run(self) -> None:
+        """Precedes the claim, once the last run's workers have left."""
+        if self._open_last_run():
+            self._store.records.forget()  # they may just have finished it
+            if last := self._open_last_run():
+                self._obey(Occasion.NEW, last_run=last, is_last_open=True)
+
+    def _open_last_run(self) -> str | None:
+        """Returns the label of the last run, if this run would cut it short."""
+        for last in runs.read(self._store)[-1:]:
+            # A resumed version has its run as it was at the publish.
+            is_version = "publishing" in last and self._heartbeat.is_foreign()
+            is_over = last["finished"] or self._closed_at(last) is not None
+            is_other = last["name"] != self.text and last["optimizers"]
+            if is_other and not (is_over or is_version):
+                return str(last["name"])
+        return None
+
+    def _closed_at(self, entry: runs.Entry) -> int | None:
+        """Returns the last step of a run whose group has ended it. The workers
+        may have been killed before `finish`."""
+        run = self._store.run()
+        has_ended = run.get("phase") == Phase.FINISHED.value
+        is_own = has_ended and run.get("label") == entry["name"]
+        is_complete = is_own and _is_complete(entry, run["step"])
+        return int(run["step"]) if is_complete else None
 
     def _follows_training(self) -> bool:
-        """The plan would refuse too, but only after the claim has deleted the
-        job of the last run, which may yet be restarted."""
         listed = runs.read(self._store)
         run = self._store.run()
         if self._find(listed) or run.get("phase") == Phase.RESET.value:

@@ -7,7 +7,8 @@ from collections.abc import Iterator, Sequence
 from paramo.torch.data.position import POSITION
 from paramo.torch.messages import NEW_RUN
 from paramo.torch.run.facts import Checkpoint, Facts, Kind
-from paramo.torch.run.plan import Action, Source, Sources, StartPlan, Stay
+from paramo.torch.run.plan import Source, Sources, StartPlan, Stay
+from paramo.torch.run.start_table import Action
 
 _LOADED = Source.EARLY, Source.CHECKPOINT
 _MOMENTS = {

@@ -2,7 +2,7 @@
 
 `decide` is pure. run/start.py carries out its plan for the start, run/loads.py
 does so for a later load, and run/notice.py formats the plan.
-docs/train/resuming.md has the same rules as a table.
+run/start_table.py chooses the action.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import NamedTuple
 from paramo.errors import FailedPrecondition, ParamoError
 from paramo.torch.messages import invalid
 from paramo.torch.model.store import Phase
+from paramo.torch.run import start_table
 from paramo.torch.run.facts import (
     Checkpoint,
     Facts,
@@ -22,19 +23,10 @@ from paramo.torch.run.facts import (
     Occasion,
     Saved,
 )
+from paramo.torch.run.start_table import Action, Refusal
 from paramo.torch.table.spec import Winner
 
 _GROUPS = Kind.HYBRID, Kind.REPLICATE
-_RESTARTS = Occasion.RESTART, Occasion.RELAUNCH, Occasion.CONTINUED
-
-
-class Action(enum.Enum):
-    START = enum.auto()  # from the program's values
-    RESET = enum.auto()  # the same, after discarding the cluster's
-    GIVE_WAY = enum.auto()  # the same at the first step, if none has trained
-    RESUME = enum.auto()  # from the cluster's values
-    REJOIN = enum.auto()  # the same, while other workers train them
-    REFUSE = enum.auto()  # the program must say what it means; see `refusal`
 
 
 class Source(enum.Enum):
@@ -83,7 +75,6 @@ class StartPlan:
     Attributes:
         existing: the argument, or the value that the label implies.
         epoch: the epoch of a position that comes from a checkpoint.
-        discards_save: the program had not asked for its last run's save.
         state: the plan for the last load of an optimizer's state.
     """
 
@@ -95,7 +86,6 @@ class StartPlan:
     position: Source
     rate: Source
     epoch: int
-    discards_save: bool = False
     state: StatePlan | None = None
 
     @property
@@ -112,7 +102,7 @@ class StartPlan:
     @property
     def restarts(self) -> bool:
         """Whether all tables resume, whatever their modules ask for."""
-        return self.keeps and self.facts.occasion in _RESTARTS
+        return self.keeps and start_table.is_restart(self.facts)
 
     @property
     def adapts(self) -> bool:
@@ -144,31 +134,6 @@ class StartPlan:
         is_continued = self.facts.survey.phase is Phase.CONTINUED
         return Winner.CLUSTER if self.is_requested or is_continued else None
 
-    def refusal(self) -> FailedPrecondition:
-        """Returns the error for the action REFUSE."""
-        facts = self.facts
-        if not self.existing:
-            return trained_model(facts.name, facts.label)
-        return FailedPrecondition(
-            f"the last run of {facts.name!r} is unfinished, and without a "
-            'label existing="reset" cannot tell a new run from its restart',
-            action=f"start a run of {facts.name}",
-            hint="to start anew, pass run= with a new label, or "
-            f'{facts.survey.how_to_end}. To continue, pass existing="resume"',
-        )
-
-
-def trained_model(name: str, label: str | None) -> FailedPrecondition:
-    """Returns the error for a start on a trained model without `existing=`."""
-    return FailedPrecondition(
-        f"the cluster already has a trained model {name!r}"
-        + f", and run {label!r} is new" * bool(label),
-        action=f"start a run of {name}",
-        hint='pass existing="resume" to train it further, or existing="reset" '
-        "to discard it and start from the module's values. To keep both "
-        "models, pass another name=",
-    )
-
 
 def decide(facts: Facts) -> StartPlan:
     """Returns the plan for the start and for all loads since the start.
@@ -196,55 +161,17 @@ def decide(facts: Facts) -> StartPlan:
 def _from_script(facts: Facts) -> StartPlan:
     """Returns the action, with the sources of a model that starts anew."""
     early = facts.early
-    existing = facts.existing
-    if facts.is_listed and facts.occasion is Occasion.NEW:
-        existing = existing or "resume"  # that start may have loaded weights
+    outcome = start_table.choose(facts)
     moments = Source.EARLY if early.has_moments else Source.NEW
     return StartPlan(
         facts,
-        _choose_action(facts, existing),
-        existing,
+        Action.REFUSE if isinstance(outcome, Refusal) else outcome,
+        start_table.existing_of(facts),
         weights=Sources(Source.SCRIPT, Source.SCRIPT),
         moments=Sources(moments, moments),
         position=Source.EARLY if early.has_position else Source.NEW,
         rate=Source.EARLY if early.has_state else Source.SCRIPT,
         epoch=early.epoch,
-    )
-
-
-def _choose_action(facts: Facts, existing: str | None) -> Action:
-    """A restarted worker has the arguments of its first start, so a restart
-    continues whatever `existing` says."""
-    survey = facts.survey
-    phase = survey.phase
-    resets = existing == "reset"
-    is_new = facts.occasion is Occasion.NEW
-    is_restart = facts.occasion in _RESTARTS
-    is_restart |= phase is Phase.CONTINUED and not is_new
-    is_trained = survey.is_unrecorded or (survey.is_stored and facts.is_trained)
-    is_unclear = is_trained and not (is_restart or facts.has_peers)
-    if survey.is_under_way:
-        if is_unclear and not is_new and (resets or not existing):
-            return Action.REFUSE
-        return Action.REJOIN
-    if phase is Phase.RESET or (is_new and resets):
-        return Action.RESET
-    if survey.is_stored and is_restart:
-        return Action.RESUME
-    if resets and phase and is_trained:  # a group that has not finished
-        if facts.has_peers:
-            return Action.RESUME
-        return Action.RESET if facts.is_rerun else Action.REFUSE
-    if resets:
-        return Action.RESET
-    if is_unclear and not existing:
-        return Action.REFUSE
-    if not survey.is_stored:
-        return Action.START
-    if existing or phase or is_trained:
-        return Action.RESUME
-    return (
-        Action.RESET if survey.resets_untrained or is_new else Action.GIVE_WAY
     )
 
 
@@ -326,10 +253,6 @@ def _with_save(plan: StartPlan, saved: Saved) -> StartPlan:
     facts = plan.facts
     steps = saved.steps
     own = plan.facts.early.steps
-    is_meant = plan.winner is not None or plan.renews
-    if steps is not None and saved.is_spare and not is_meant:
-        plan = replace(plan, discards_save=True)
-        steps = None
     if steps is None:
         is_taken = saved.is_adapted and not own
         saved = Saved(has_moments=False)
@@ -396,12 +319,13 @@ def _plan_servers_state(state: LateState) -> StatePlan:
 
 
 def _plan_group_state(facts: Facts, state: LateState) -> StatePlan:
-    """The position moves forward, but never back."""
+    """The position goes back only where the run has no whole state."""
     accepted = state.is_accepted
     taken = StatePlan(accepted, accepted, True, Stay.NO_POSITION)
     if state.steps is None:
         return taken
-    if state.steps > state.model_steps and accepted:
+    is_repair = facts.is_mixed and not state.has_stepped
+    if (state.steps > state.model_steps or is_repair) and accepted:
         holds_lanes = facts.kind is Kind.HYBRID and state.has_read
         if holds_lanes and state.data and not state.has_stepped:
             raise invalid(
@@ -477,4 +401,13 @@ def _refuse_undone(facts: Facts, checkpoint: Checkpoint) -> None:
         raise refusal(
             "the model has gone back to a time before that run",
             "pass another run=, or none",
+        )
+    if checkpoint.discards and not facts.abandons:
+        raise FailedPrecondition(
+            f"the checkpoint is of run {checkpoint.run!r}, so the load would "
+            "discard the later, finished run(s) "
+            + ", ".join(map(repr, checkpoint.discards[-5:])),
+            action=f"load a checkpoint into model {facts.name}",
+            hint="load the last run's checkpoint. To go back, pass "
+            "abandon=True; the model then forgets those runs",
         )

@@ -17,7 +17,8 @@ from paramo.torch.run.batches import Batches
 from paramo.torch.run.facts import Kind, Occasion
 from paramo.torch.run.heartbeat import RunHeartbeat
 from paramo.torch.run.label import FIRST, Label
-from paramo.torch.run.plan import Action, Source, StartPlan
+from paramo.torch.run.plan import Source, StartPlan
+from paramo.torch.run.start_table import Action
 from paramo.torch.run.script import Script
 from paramo.torch.run.state import RunState
 from paramo.torch.team import ProcessTeam, Team
@@ -45,7 +46,8 @@ class RunRecorder:
         self.label = None
         if state.label:
             own = FIRST if self._is_first else state.name
-            self.label = Label(state.label, model.store, own, self._heartbeat)
+            facts = state.decision.plan.facts
+            self.label = Label(facts, model.store, own, self._heartbeat)
         self._first_step = 0
         self._is_recorded = False
         self._is_announced = self._is_marked = self._has_stepped = False
@@ -68,7 +70,7 @@ class RunRecorder:
         attempt = self._attempt = Attempt(self._state, self._store)
         self._first_beat = self._heartbeat.version()
         if self.label:
-            self.label.admit(existing)
+            self.label.admit()
             return
         if attempt.has_failed:
             decision.learn(is_rerun=True)
@@ -170,8 +172,7 @@ class RunRecorder:
             with self._store.records.reusing():
                 if self._state.decision.plan.keeps:
                     self._store.note_failure(None)
-                if self.label:
-                    self._mark_step(self.label, not team().own_rank)
+                self._mark_step(is_leader=not team().own_rank)
                 if self._attempt:
                     self._attempt.note_step()
                 self._has_stepped = True
@@ -268,10 +269,12 @@ class RunRecorder:
                 hint="fix the cause above, and start the run again",
             ) from failure
 
-    def _mark_step(self, label: Label, is_leader: bool) -> None:
+    def _mark_step(self, is_leader: bool) -> None:
+        is_hybrid = self._state.decision.plan.facts.kind is Kind.HYBRID
         with self._store.combining():
-            label.note_step(is_leader)
-            if self._state.policy.saves_together and is_leader:
+            if self.label:
+                self.label.note_step(is_leader)
+            if is_hybrid and is_leader:
                 self._store.write(run={"left_at": None})
 
     def _check_progress(self, has_looped: bool) -> None:

@@ -101,12 +101,16 @@ class Run(Generic[P]):
         checkpoint_steps: int | None,
         label: str | None = None,
         timeout: float = 1800.0,
+        abandon: bool = False,
     ) -> None:
         assumptions.check_release()
+        if not isinstance(abandon, bool):
+            raise invalid(f"abandon is {abandon!r}", "use True or False")
         for other in registry(cluster).runs:
             if model and other.state.model is model:  # it has begun the run
                 label = other.state.label
                 existing = existing or (label and other._existing)
+                abandon |= other.state.decision.plan.facts.abandons
         self._existing: str | None = existing
         tables = Parts(model.module).tables if model else {}
         names = {rows: key for key, rows in tables.items()}
@@ -125,7 +129,7 @@ class Run(Generic[P]):
         )
         facts = start.own_facts(
             name, label, existing, policy, model, optimizer, progress
-        )._replace(is_rerun=process.is_rerun(cluster, name))
+        )._replace(is_rerun=process.is_rerun(cluster, name), abandons=abandon)
         self.state = RunState(
             policy, cluster, name, optimizer, model, extras, self.pipeline,
             timing, progress, periodic, guard, label,

@@ -20,7 +20,8 @@ from paramo.torch.run.attempts import has_live_peer
 from paramo.torch.run.decision import find_early_state
 from paramo.torch.run.facts import Facts, Kind, Occasion
 from paramo.torch.run.placement import StartPlacement
-from paramo.torch.run.plan import Action, Source, StartPlan
+from paramo.torch.run.plan import Source, StartPlan
+from paramo.torch.run.start_table import Action, Refusal, choose
 from paramo.torch.run.recorder import RunRecorder
 from paramo.torch.run.state import Policy, RunState
 from paramo.torch.table import binding
@@ -163,10 +164,10 @@ def _survey(
             recorder.has_peers() if recorder else has_live_peer(state.cluster)
         )
         plan = decision.learn(has_peers=has_peers)
-    if plan.action is Action.REFUSE:
+    if isinstance(outcome := choose(plan.facts), Refusal):
         if recorder:
             recorder.note_refusal()
-        raise plan.refusal()
+        raise outcome.error(plan.facts)
     if loaded and plan.keeps:
         plan = decision.learn(has_dense_layers=placement.has_dense_layers())
     if label and not (is_listed or plan.renews):  # its job is past step 0

@@ -10,7 +10,7 @@ from typing import Any
 from paramo.errors import ParamoError
 from paramo.internal import Link
 from paramo.torch.messages import warn
-from paramo.torch.model import separation
+from paramo.torch.model import runs, separation
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.starts import Starts
 from paramo.torch.run.facts import Checkpoint
@@ -37,6 +37,7 @@ class RunRole(Role):
         super().__init__(state.cluster, model.name)
         self.sharing = model.sharing
         self.starts = Starts(model.store, state.label)
+        self._store = model.store
         self._cluster = state.cluster
         self._label = state.label
         self._progress = state.progress
@@ -109,7 +110,8 @@ class RunRole(Role):
         may have only the label and the steps.
 
         Raises:
-            FailedPrecondition: the checkpoint's training has been undone.
+            FailedPrecondition: the checkpoint's training has been undone, or
+                the load would discard finished runs.
         """
         start = origin.get("start")
         run = origin["run"]
@@ -130,10 +132,14 @@ class RunRole(Role):
         )
         model = origin.get("model", self.model)
         last = self.starts.last_step(start)
-        checkpoint = Checkpoint(model, run, steps, last, is_forgotten)
+        is_reset = state.decision.plan.facts.existing == "reset"
+        is_own = origin.get("model") == self.model and run != self._label
+        later = runs.finished_after(self._store, run) if is_own else ()
+        later = () if is_reset else later
+        checkpoint = Checkpoint(model, run, steps, last, is_forgotten, later)
         state.decision.consider(checkpoint=checkpoint)
-        if recorder.label and origin.get("model") == self.model:
-            recorder.label.warn_of_skipped_runs(run)
+        if later:
+            runs.forget(self._store, later)
         self._known = (start, run, steps), checkpoint
         return checkpoint
 

@@ -23,7 +23,8 @@ from paramo.torch.registry import registry
 from paramo.torch.run import preemption
 from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.placement import Placement, weighted_mean
-from paramo.torch.run.plan import Action, StartPlan
+from paramo.torch.run.plan import StartPlan
+from paramo.torch.run.start_table import Action
 from paramo.torch.run.save_facts import (
     Change,
     Obstacle,

@@ -8,7 +8,8 @@ from paramo.internal import Link
 from paramo.row_state import State
 from paramo.torch.data.stored import RECORD
 from paramo.torch.model.adapt import has_rule
-from paramo.torch.run.plan import Action, Source, StartPlan, trained_model
+from paramo.torch.run.plan import Source, StartPlan
+from paramo.torch.run.start_table import TRAINED, Action
 from paramo.torch.run.start import warn_of_untrained
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_set import DenseSet
@@ -133,7 +134,7 @@ class Startup:
         self._loaded.update(x for x in self._tables.groups() if x.was_loaded)
         if not self.is_untrained():  # another process has begun since
             self.holds_own = True
-            raise trained_model(self._state.name, None)
+            raise TRAINED.error(self._state.decision.plan.facts)
         with ModelLoad(self._dense.remotes):
             for rows in self._tables.groups():
                 if (staged := rows.local.take()) is not None:

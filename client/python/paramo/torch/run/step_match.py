@@ -14,7 +14,8 @@ _UNLOADED = Source.SCRIPT, Source.CLUSTER
 
 class StepMatch:
     """The cluster has the tables of every step, but dense layers only of a
-    save. Without those, the program must load both from one checkpoint.
+    save. If that save is of another step, the program must load both from one
+    checkpoint.
 
     Args:
         keeps_tables: the program has asked for dense layers of another step.
@@ -23,38 +24,38 @@ class StepMatch:
     def __init__(self, state: RunState, keeps_tables: bool) -> None:
         self._state = state
         self._keeps_tables = keeps_tables
-        self._steps = 0  # of tables that have resumed without dense layers
+        self._problem = ""
 
-    def await_load(self) -> None:
-        """Notes that the start has resumed only the tables."""
-        self._steps = self._state.progress.steps
+    def await_load(self, problem: str) -> None:
+        """Notes that the start has resumed no whole state."""
+        self._problem = problem
 
     @property
     def is_refused(self) -> bool:
         return self._lacks_load() and not self._keeps_tables
 
-    def check(self) -> None:
-        """Called before a step, a save and the run's end.
+    def check(self) -> bool:
+        """Called before a step, a save and the run's end. Returns whether the
+        run has only now got a state that it may train.
 
         Raises:
             FailedPrecondition: the dense layers are not of the tables' step.
         """
-        if not self._lacks_load():
-            self._steps = 0
-            return
-        problem = (
-            f"the tables of {self._state.name!r} resume at step {self._steps}, "
-            "but the cluster has no dense layers of that step"
-        )
-        if not self._keeps_tables:
+        if not self._problem:
+            return False
+        if self.is_refused:
             raise FailedPrecondition(
-                problem,
+                self._problem,
                 action=f"continue model {self._state.name}",
                 hint=f"{_LOAD}. Without a checkpoint, start anew with a new "
                 f'run= and existing="reset". {_KEEP}',
             )
-        self._steps = 0
-        warn(f"{problem}, so they start from the program's values")
+        lacks_load = self._lacks_load()
+        problem = self._problem
+        self._problem = ""
+        if lacks_load:
+            warn(f"{problem}. keep_tables=True accepts that")
+        return True
 
     def check_state(self, was_refused: bool) -> None:
         """Raises FailedPrecondition for a state that was saved while
@@ -68,7 +69,7 @@ class StepMatch:
             )
 
     def _lacks_load(self) -> bool:
-        if not self._steps:
+        if not self._problem:
             return False
         plan = self._state.decision.plan
         facts = plan.facts
