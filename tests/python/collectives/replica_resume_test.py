@@ -266,7 +266,7 @@ def test_reading_ahead_of_batches_is_reported(start):
         with pytest.raises(paramo.InvalidArgument, match="outermost"):
             with ThreadPoolExecutor(1) as pool:
                 pool.submit(list, optimizer.batches(range(3))).result()
-        with pytest.warns(DifferenceWarning, match="reads ahead"):
+        with pytest.raises(paramo.InvalidArgument, match="reads ahead"):
             ahead = itertools.chain(optimizer.batches(range(4)), [None])
             for _ in itertools.pairwise(ahead):
                 train(*worker, 0, optimizer.steps + 1)

@@ -107,10 +107,6 @@ def read_ahead_error() -> InvalidArgument:
     return invalid(_READ_AHEAD, _ORDER)
 
 
-def warn_of_read_ahead() -> None:
-    warn(f"{_READ_AHEAD}; {_ORDER}")
-
-
 def warn_resumed(name: str) -> None:
     warn(
         f"the cluster already has weights for {name!r}, and this run resumes "

@@ -73,6 +73,9 @@ class GroupKeeper(Keeper):
         same = [note for note in notes if note.get("epoch") == epoch]
         return {claim: end for note in same for claim, end in note["ends"]}
 
+    def has_closed_peer(self) -> bool:
+        return bool(self._tally.identities(have_finished=True))
+
     def has_news(self) -> bool:
         return self._tally.ledger() != self._known
 

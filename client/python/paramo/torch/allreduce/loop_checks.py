@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from torch.optim import Optimizer
 
-from paramo.torch.messages import invalid, warn, warn_of_read_ahead
+from paramo.torch.messages import invalid, read_ahead_error, warn
 
 
 class LoopChecks:
@@ -22,7 +22,7 @@ class LoopChecks:
         self.steps += 1
         if self.skipped_first and not is_in_loop:
             self.skipped_first = False
-            warn_of_read_ahead()
+            raise read_ahead_error()
 
     def after_other_step(
         self, other: Optimizer, argument: str, has_reduced: bool

@@ -19,6 +19,7 @@ from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import read_ahead_error, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run.state import RunState
+from paramo.torch.team import has_process_group
 
 
 class GroupPace(Pace):
@@ -79,7 +80,11 @@ class GroupPace(Pace):
     def begin(self, loop: Loop, epoch: int) -> Epoch | None:
         stored = self.keeper if isinstance(self.keeper, StoredKeeper) else None
         is_loader = isinstance(loop.source, LoaderSource)
-        is_counted = is_loader and not needs_lane(loop.loader)
+        # Only a lane shows what a lost worker has left untrained. A process
+        # group ends with its first lost worker.
+        outlasts_peers = self._size > 1 and not has_process_group()
+        has_lane = outlasts_peers or needs_lane(loop.loader)
+        is_counted = is_loader and not has_lane
         self._work = self._backward.gradients, self._checks.steps
         self._before_read()
         self._checks.skipped_first = False
@@ -90,6 +95,8 @@ class GroupPace(Pace):
         self.counted.begin(loop, self.keeper, is_counted)
         if is_counted:
             return self._count(loop, epoch)
+        if is_loader and self._member.is_late and not self._checks.steps:
+            self.counted.check_share(loop.loader, epoch)
         if self._job and stored:
             self._job.session = stored.session
         return super().begin(loop, epoch)

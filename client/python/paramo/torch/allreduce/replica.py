@@ -14,8 +14,9 @@ from paramo.torch.allreduce import dormant
 from paramo.torch.allreduce.buckets import Buckets
 from paramo.torch.data.position import Position
 from paramo.torch.messages import invalid
+from paramo.torch.model import extra_state
 from paramo.torch.model.extras import with_own_options
-from paramo.torch.model.parts import DenseTensors
+from paramo.torch.model.parts import Parts
 from paramo.torch.model.statistics import overflowed
 from paramo.torch.model.values import encode
 from paramo.torch.run.state import RunState
@@ -45,7 +46,9 @@ class Replica:
     def __init__(
         self, run: RunState, model: nn.Module, kinds: Mapping[str, str] | None
     ) -> None:
-        self.tensors = DenseTensors(model)
+        parts = Parts(model)
+        self.tensors = parts.tensors
+        self._extra = parts.extra
         self.state = ModelState(self.tensors, kinds)
         self.optimizer = run.optimizer
         self.progress = run.progress
@@ -151,7 +154,7 @@ class Replica:
             training[dormant.KEY] = self.dormant.moments
         agreed = self.buffers if in_step else overflowed(tensors, self.buffers)
         tensors |= {name: self.buffers[name] for name in agreed}
-        return [tensors, training]
+        return [tensors | self._extra.save(), training]
 
     def load(
         self, tensors: dict[str, Tensor], training: Any, moments: bool = True
@@ -178,7 +181,9 @@ class Replica:
             optimizer.load_state_dict(training["optimizer"] | own)
         self.dormant.moments = training.get(dormant.KEY, {}) if moments else {}
         for name, values in tensors.items():
-            assign(self.tensors[name], values)
+            if not extra_state.is_key(name):
+                assign(self.tensors[name], values)
+        self._extra.load(tensors)
         for name, buffer in self.buffers.items():
             buffer.copy_(tensors[name])
         for index, trained in enumerate(training["trained"]):

@@ -179,6 +179,7 @@ class Startup(StartPlacement):
         model = self._model
         replica = self._replica
         model.values.load(model.parts, {}, dict(model.parts.dense()))
+        model.values.load_extra(model.parts)
         model.values.forget_loads()
         for name, buffer in replica.buffers.items():
             buffer.copy_(replica.tensors[name])

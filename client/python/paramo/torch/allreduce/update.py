@@ -176,9 +176,9 @@ class Update(StepPlacement):
         backward.after_step()
         member.saves.end_step()
         self._team.takes_loads = True
-        self.checks.after_step(self.pace.is_in_loop)
         if self._team.local:
             self._team.local.after_step(member, weight)
+        self.checks.after_step(self.pace.is_in_loop)
 
     def after_undo(self) -> None:
         self._iteration.undo_update()

@@ -70,8 +70,8 @@ class CountedLoader:
         self._check_size(loaders.batch_size_of(loop.loader))
         self._check_length(loaders.length_of(loop.loader), is_late)
         start = progress.batch
-        if is_late and start and self._rank is None:
-            self._check_share(loop.loader, epoch)
+        if is_late and start:
+            self.check_share(loop.loader, epoch)
         batches = _seek(loop, progress, epoch, pace, is_late)
         # A joiner does not chase the batches that the run took meanwhile.
         index = max(start, progress.batch)
@@ -93,8 +93,10 @@ class CountedLoader:
             self._progress.workers = self._size
         self.unstepped = 0
 
-    def _check_share(self, loader: Any, epoch: int) -> None:
+    def check_share(self, loader: Any, epoch: int) -> None:
         """Checks the loader of a worker that joins without a known rank."""
+        if self._rank is not None:
+            return
         problem = (
             f"this worker joins epoch {epoch} without $RANK or rank=, so a "
             "loader that divides the data by rank may have a peer's share"
@@ -139,8 +141,6 @@ def _seek(
 ) -> Iterator[Any]:
     reading = loop.reading
     count = progress.batch
-    if count and not reading.knows_order:
-        loaders.warn_if_shuffled(loop.loader)
     loader, start = reading.reopen(count, lambda: progress.batch)
     seek = reading.seek(loader, count - start)
     wait = PATIENCE_SECONDS if is_late else None

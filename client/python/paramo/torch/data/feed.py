@@ -11,6 +11,7 @@ from typing import Any
 
 from paramo.step_meter import Phase
 from paramo.torch.data import planner
+from paramo.torch.data.absence import Absence
 from paramo.torch.data.ledger import Lane, Ledger, Roster
 from paramo.torch.data.loader import LoaderSource
 from paramo.torch.data.loop import Loop
@@ -29,8 +30,13 @@ class Feed:
     """The loop that reads the source and the ledger, and commits changes."""
 
     def __init__(
-        self, pace: Pace, adapts: bool, waiting: Callable[[], Phase]
+        self,
+        pace: Pace,
+        adapts: bool,
+        waiting: Callable[[], Phase],
+        timeout: float,
     ) -> None:
+        self._absence = Absence(pace.keeper, timeout)
         self._pace = pace
         self._adapts = adapts
         self._waiting = waiting
@@ -56,6 +62,7 @@ class Feed:
             self._source.close()  # so that no partition is open twice
         source = self._source = loop.source
         self._cursor.epoch = epoch
+        self._absence.forget()
         try:
             self._starts_anew = loop.reading.starts_anew
             self._sync(source, epoch, is_idle=False)
@@ -134,6 +141,9 @@ class Feed:
             is_fresh = pause == 0 and has_waited and not self._may_poll()
             if not is_fresh and self._sync(source, epoch, is_idle=True):
                 continue
+            if isinstance(source, LoaderSource):
+                self._absence.check(source, epoch)
+                pace.awaits_worker = bool(source.absent)
             if not has_waited and pace.workers > 1:
                 idle.enter_context(self._waiting())
             waited = pace.wait(epoch, self._ledger.epoch <= epoch)

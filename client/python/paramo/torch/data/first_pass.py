@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import base64
 import itertools
 import random
+import zlib
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -13,9 +15,12 @@ import torch
 from paramo.torch.data.loader_pass import checksums
 from paramo.torch.data.seek import Seek, has_indices, without
 from paramo.torch.messages import invalid
+from paramo.torch.model.values import decode, encode
 
 # The second batch shows which tensors are constant, and so identify nothing.
 _CHECKED_BATCHES = 2
+
+States = dict[str, Any]  # of random generators, by their names
 
 
 class FirstPass:
@@ -23,14 +28,19 @@ class FirstPass:
     checksums of its first batches."""
 
     def __init__(self, loader: Any, sampler: Any) -> None:
-        self._global = _global_states()
-        own = (getattr(x, "generator", None) for x in (loader, sampler))
-        self._own = [
-            (x, x.get_state()) for x in own if isinstance(x, torch.Generator)
-        ]
+        found = {
+            "torch": torch.default_generator,
+            "loader": getattr(loader, "generator", None),
+            "sampler": getattr(sampler, "generator", None),
+        }
+        self._generators = {
+            name: x for name, x in found.items() if type(x) is torch.Generator
+        }
+        self._states = self._read_states()
         # A pass with persistent processes draws no seed before the sampler's.
         self._reuses_workers = getattr(loader, "_iterator", None) is not None
         self._checks: list[set[int]] = []
+        self._remedy = "pass a new loader object, which starts at its beginning"
 
     def record(self, batches: Iterator[Any]) -> Iterator[Any]:
         for batch in batches:
@@ -38,13 +48,31 @@ class FirstPass:
                 self._checks.append(checksums(batch))
             yield batch
 
+    def save(self) -> str:
+        """Returns what another process needs to repeat the pass. Call it after
+        the first batch. It leaves out the generators that were not used."""
+        now = self._read_states()
+        used = {name: x for name, x in self._states.items() if x != now[name]}
+        checks = [sorted(x) for x in self._checks]
+        data = encode([used, self._reuses_workers, checks])
+        return base64.b64encode(zlib.compress(data)).decode()
+
+    def load(self, saved: str) -> None:
+        data = zlib.decompress(base64.b64decode(saved))
+        self._states, self._reuses_workers, checks = decode(data)
+        self._checks = list(map(set, checks))
+        self._remedy = (
+            "give each worker its earlier data and $RANK. To begin the data "
+            "anew, pass a new run= and abandon=True"
+        )
+
     def repeat(self, loader: Any, count: int) -> Seek:
-        """Skips `count` batches, at least one, of another pass.
+        """Skips `count` batches of another pass.
 
         Raises:
             InvalidArgument: the loader begins with other batches.
         """
-        if not has_indices(loader):
+        if not (count and has_indices(loader)):
             batches = self._with_same_draws(loader)
             first = list(itertools.islice(batches, _CHECKED_BATCHES))
             self._verify(first)
@@ -60,15 +88,14 @@ class FirstPass:
     def _with_same_draws(self, items: Iterable[Any]) -> Iterator[Any]:
         """A sampler draws its order for the first item. The program's own
         random numbers then continue where they were."""
-        current = _global_states()
+        shared = ("torch", "numpy", "python")
+        current = {k: x for k, x in self._read_states().items() if k in shared}
         try:
-            _set_global_states(*self._global)
-            for generator, state in self._own:
-                generator.set_state(state)
+            self._set_states(self._states)
             rest = iter(items)
             first = list(itertools.islice(rest, 1))
         finally:
-            _set_global_states(*current)
+            self._set_states(current)
         return itertools.chain(first, rest)
 
     def _verify(self, batches: list[Any]) -> None:
@@ -80,18 +107,28 @@ class FirstPass:
             for checks, batch in zip(known, batches, strict=False)
         ):
             raise invalid(
-                "the loader has other batches than in the loop that was left, "
-                "so it cannot continue without skipping examples",
-                "pass a new loader object, which starts at its beginning, or "
-                "use a paramo.torch.Sampler",
+                "the loader has other batches than when its epoch began, so "
+                "it cannot continue without skipping examples",
+                f"{self._remedy}. A paramo.torch.Sampler keeps its order",
             )
 
+    def _read_states(self) -> States:
+        """Returns plain values, which can be compared and saved."""
+        legacy: Any = np.random.get_state()
+        kind, keys, *rest = legacy
+        states: States = {
+            name: x.get_state().numpy().tobytes()
+            for name, x in self._generators.items()
+        }
+        states["numpy"] = kind, keys.tolist(), *rest
+        return states | {"python": random.getstate()}
 
-def _global_states() -> tuple[Any, Any, Any]:
-    return torch.get_rng_state(), np.random.get_state(), random.getstate()
-
-
-def _set_global_states(of_torch: Any, of_numpy: Any, of_python: Any) -> None:
-    torch.set_rng_state(of_torch)
-    np.random.set_state(of_numpy)
-    random.setstate(of_python)
+    def _set_states(self, states: States) -> None:
+        for name, state in states.items():
+            if name == "numpy":
+                np.random.set_state(state)
+            elif name == "python":
+                random.setstate(state)
+            elif generator := self._generators.get(name):
+                data = torch.frombuffer(bytearray(state), dtype=torch.uint8)
+                generator.set_state(data)

@@ -40,11 +40,13 @@ class LaneRows:
         padded = data + bytes(-len(data) % _ROW_BYTES)
         digits = np.frombuffer(padded, np.uint8).reshape(-1, WIDTH, 3)
         body = (digits << _SHIFTS).sum(2).astype(np.float32)
+        # A reader could not tell which of two such states is the later one.
+        last = self._own.get(lane.claim)
+        self._writes += not (last and _rank_of(last) == _rank_of(state))
         first = first_key(lane.slot, _STATES[self._writes % 2])
         keys = np.arange(first, first + 1 + len(body), dtype=np.uint64)
         self._receipts.push(keys, np.concatenate([head, body]))
         self._own = {lane.claim: state}
-        self._writes = self._writes + 1
 
     def load_states(self, lanes: Iterable[Lane]) -> None:
         """Sets the `state` of each lane whose owner has stored one."""
@@ -55,8 +57,7 @@ class LaneRows:
             elif lane.owner and (lane.offset or lane.covers):
                 places += [(lane, first_key(lane.slot, x)) for x in _STATES]
         found = list(self._read_states(places)) if places else []
-        # Of two states at one offset, the later one also has the checksums.
-        for lane, state in sorted(found, key=lambda x: (x[1][0], len(x[1]))):
+        for lane, state in sorted(found, key=lambda x: _rank_of(x[1])):
             lane.state = state
 
     def share_ends(
@@ -96,6 +97,11 @@ class LaneRows:
         for lane, start, size, checksum in stored:
             if zlib.crc32(text := data[start : start + size]) == checksum:
                 yield lane, json.loads(text)
+
+
+def _rank_of(state: list[Any]) -> tuple[int, int]:
+    """Of two states at one offset, the later one also has the checksums."""
+    return state[0], len(state)
 
 
 def _keys(numbers: Iterable[int]) -> Keys:

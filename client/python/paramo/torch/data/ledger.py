@@ -209,6 +209,13 @@ class Keeper(Protocol):
         """Whether the ledger is known to have changed, without a request."""
         return False
 
+    def note_close(self) -> None:
+        """Tells the peers that this worker closes the run within an epoch."""
+        return None
+
+    def has_closed_peer(self) -> bool:
+        """Whether a worker has closed the run, and so will not be replaced."""
+
     def settle(self) -> None:
         """Waits until this worker's steps are applied."""
         return None

@@ -8,10 +8,10 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from torch.utils.data import (
+    DataLoader,
+    DistributedSampler,
     IterableDataset,
-    RandomSampler,
-    SubsetRandomSampler,
-    WeightedRandomSampler,
+    SequentialSampler,
 )
 
 from paramo.torch.data.ledger import Lane, Ledger
@@ -32,6 +32,18 @@ def has_state(loader: Any) -> bool:
     return hasattr(loader, "state_dict") and hasattr(loader, "load_state_dict")
 
 
+def may_shuffle(loader: Any) -> bool:
+    """Whether a DataLoader without a state may draw the order of its examples
+    from a random generator."""
+    if not isinstance(loader, DataLoader) or has_state(loader):
+        return False
+    is_fixed = SequentialSampler, DistributedSampler
+    return not (
+        isinstance(loader.dataset, IterableDataset)
+        or isinstance(index_sampler_of(loader), is_fixed)
+    )
+
+
 def needs_lane(loader: Any) -> bool:
     """Whether a restart needs more than a count of batches. Only the batches of
     an iterable data set show whether it has the same order again.
@@ -40,7 +52,8 @@ def needs_lane(loader: Any) -> bool:
     which a collective in the loop could block.
     """
     is_iterable = isinstance(getattr(loader, "dataset", None), IterableDataset)
-    return has_state(loader) or (is_iterable and batch_size_of(loader) > 0)
+    is_checked = is_iterable and batch_size_of(loader) > 0
+    return is_checked or has_state(loader) or may_shuffle(loader)
 
 
 def index_sampler_of(loader: Any) -> Any:
@@ -87,19 +100,12 @@ def warn_of_workers(epoch: int, before: int, now: int) -> None:
     )
 
 
-def warn_if_shuffled(loader: Any, is_restored: bool = False) -> None:
-    """Called before a loader skips batches that cannot be verified."""
-    sampler = index_sampler_of(loader)
-    # That of torchdata is no subclass, and has its order in the loader's state.
-    is_lost = type(sampler).__name__ == "RandomSampler" and not is_restored
-    if is_lost or isinstance(
-        sampler, RandomSampler | SubsetRandomSampler | WeightedRandomSampler
-    ):
-        warn(
-            "a loader that shuffles continues in the middle of an epoch. "
-            "Unless the program seeds it before each epoch, examples are "
-            "skipped and repeated. A paramo.torch.Sampler keeps its order"
-        )
+def _warn_of_lost_order() -> None:
+    warn(
+        "a loader that shuffles continues an epoch whose order was not saved. "
+        "Unless the program seeds it before each epoch, examples are skipped "
+        "and repeated. A paramo.torch.Sampler keeps its order"
+    )
 
 
 class LoaderSource:
@@ -107,6 +113,11 @@ class LoaderSource:
 
     Args:
         first: the batches of this epoch that a stored run has only counted.
+
+    Attributes:
+        absent: the ranks whose loaders alone keep the epoch from ending, and
+            have no worker.
+        skips_absent: the epoch may end without those loaders.
     """
 
     def __init__(self, loader: Any, reading: Reading, first: int = 0) -> None:
@@ -118,7 +129,10 @@ class LoaderSource:
         self._seek: Seek | None = None
         self._batches: Iterator[Any] | None = None
         self._place: tuple[int, int] | None = None  # of those: claim, offset
-        self._is_alone = False
+        self._is_alone = self.skips_absent = False
+        self.absent: list[int] = []
+        self._may_shuffle = may_shuffle(loader)
+        self._draws_order = False  # of the present pass
         self._length = length_of(loader)
         self._batch_size = batch_size_of(loader)
         self.data = {"kind": "loader"}
@@ -150,8 +164,15 @@ class LoaderSource:
             self._check_loader(own, epoch)
         epochs = {lane.owner: lane.epoch for lane in ledger.lanes}
         reached = min(epochs.get(member, 0) for member in roster.members)
-        if reached > ledger.epoch:
-            self._warn_of_untrained(ledger, reached)
+        has_ended = reached > ledger.epoch
+        self.absent = _absent(ledger, roster.size, reached) if has_ended else []
+        if self.absent and self.skips_absent:
+            warn(
+                f"a worker has closed the run, so epoch {ledger.epoch} ends "
+                f"without the rest of the loaders of ranks {self.absent}"
+            )
+            self.absent = []
+        if has_ended and not self.absent:
             ledger.epoch = reached
 
     def state_of(self, lane: Lane) -> list[Any] | None:
@@ -179,12 +200,8 @@ class LoaderSource:
                     self._batches = iter(())  # it has waited once
                     return
                 self._seek = None
-                if self._pass.has_state and not own.read:
-                    first = list(itertools.islice(self._batches, 1))
-                    self._batches = itertools.chain(first, self._batches)
-                    self._opening = self._pass.stored(1)[:2] if first else None
-                    if self._is_outdated(own):
-                        return  # the shuffle is stored before its first step
+                if not own.read and self._open() and self._is_outdated(own):
+                    return  # the shuffle is stored before its first step
             assert self._batches is not None
             while (batch := next(self._batches, self)) is not self:
                 self._place = own.lane.claim, own.read + 1
@@ -194,6 +211,20 @@ class LoaderSource:
     def close(self) -> None:
         self._batches = self._seek = self._place = None
         self._pass.close()
+
+    def _open(self) -> bool:
+        """Reads ahead to the first batch, for which a loader draws its order.
+        Returns whether that order must be stored."""
+        if not (self._pass.has_state or self._draws_order):
+            return False
+        assert self._batches is not None
+        first = list(itertools.islice(self._batches, 1))
+        self._batches = itertools.chain(first, self._batches)
+        if first and self._draws_order:
+            self._opening = [0, None, [], self._reading.save_order()]
+        elif first:
+            self._opening = self._pass.stored(1)[:2]
+        return bool(first)
 
     def _is_outdated(self, held: Held) -> bool:
         stored = held.lane.state or []
@@ -218,7 +249,11 @@ class LoaderSource:
             if point.offset > max(held.read, 1):  # its steps were lost
                 point = Point()
         self.close()
-        is_known = self._reading.knows_order and held.read > 0
+        has_order = bool(self._may_shuffle and point.order)
+        if has_order:
+            self._reading.load_order(point.order)
+        is_known = has_order or (self._reading.knows_order and held.read > 0)
+        self._draws_order = self._may_shuffle and not is_known
         start = 0
         if not last.has_state:
             loader, start = self._reading.reopen(
@@ -228,12 +263,16 @@ class LoaderSource:
         self._pass = LoaderPass(loader, last.has_state, point, held.read)
         self._pass.start += start
         count = held.read - self._pass.start
-        if is_begun and not (point.checks or is_known):
-            warn_if_shuffled(loader, self._pass.is_restored)
+        # That of torchdata is no subclass, and keeps its order in the state.
+        is_random = type(index_sampler_of(loader)).__name__ == "RandomSampler"
+        is_kept = is_known or point.checks or self._pass.is_restored
+        if is_begun and (is_random or self._may_shuffle) and not is_kept:
+            _warn_of_lost_order()
         if last.has_state:
             self._seek = Seek(self._pass, count)
         else:
-            batches = loader if has_indices(loader) else self._pass
+            is_plain = self._may_shuffle or has_indices(loader)
+            batches = loader if is_plain else self._pass
             self._seek = self._reading.seek(batches, count)
         self._place = (held.lane.claim, held.read)
         self._opening = None
@@ -280,14 +319,13 @@ class LoaderSource:
             warn_of_workers(ledger.epoch, before, size)
         ledger.clear(ledger.epoch)
 
-    @staticmethod
-    def _warn_of_untrained(ledger: Ledger, reached: int) -> None:
-        for lane in ledger.lanes:
-            if ledger.epoch <= lane.epoch < reached:
-                warn(
-                    f"epoch {lane.epoch} ends without the rest of the loader "
-                    f"of worker {lane.key[0]}, which is gone. {_USE_SAMPLER}"
-                )
+
+def _absent(ledger: Ledger, size: int, reached: int) -> list[int]:
+    """Lists the ranks whose loaders have not reached this epoch. A rank without
+    a lane counts only if the lanes are too few, because ranks may have gaps."""
+    epochs = {lane.key[0]: lane.epoch for lane in ledger.lanes}
+    unknown = 0 if len(epochs) < size else reached
+    return [x for x in range(size) if epochs.get(x, unknown) < reached]
 
 
 def _restart(lane: Lane, epoch: int) -> None:

@@ -29,16 +29,18 @@ class Point(NamedTuple):
         state: the loader's there, or None.
         checks: the checksums that the next batch has and the last one lacks.
             This leaves out constant tensors, which identify no example.
+        order: for a loader that `may_shuffle`, the result of `save_order`.
     """
 
     offset: int = 0
     state: Any = None
     checks: Sequence[int] = ()
+    order: str = ""
 
     @staticmethod
     def decode(stored: list[Any]) -> Point:
-        offset, text, *checks = stored
-        return Point(offset, text and decode(base64.b64decode(text)), *checks)
+        offset, text, *others = stored
+        return Point(offset, text and decode(base64.b64decode(text)), *others)
 
 
 class LoaderPass:

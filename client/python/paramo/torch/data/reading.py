@@ -27,12 +27,24 @@ class Reading:
         self._epoch = getattr(sampler, "epoch", None)  # from `set_epoch`
         self.starts_anew = False
         self._first: FirstPass | None = None
+        self._repeats = False  # even if no batch is skipped
         self._replay = Replay(data) if isinstance(data, Iterator) else None
 
     @property
     def knows_order(self) -> bool:
         """Whether it repeats the order of an earlier pass, or else raises."""
         return bool(self._first or (self._replay and self._replay.taken))
+
+    def save_order(self) -> str:
+        """Returns the order of the pass that has yielded its first batch."""
+        assert self._first is not None
+        return self._first.save()
+
+    def load_order(self, saved: str) -> None:
+        """Makes the next pass repeat the one of `save_order`."""
+        self._first = FirstPass(self._data, self._sampler)
+        self._first.load(saved)
+        self._repeats = True
 
     def follow(self, left: Reading) -> bool:
         """Returns whether the loop that was left had the same data."""
@@ -55,7 +67,9 @@ class Reading:
         """Skips `count` of `batches`, which are those of `reopen`."""
         if self._replay:
             return Seek(batches, count)
-        if count and self._first:
+        repeats = count or self._repeats
+        self._repeats = False
+        if repeats and self._first:
             return self._first.repeat(batches, count)
         self._first = FirstPass(self._data, self._sampler)
         if count and has_indices(batches):

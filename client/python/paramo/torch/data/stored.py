@@ -28,6 +28,7 @@ from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.team import launcher_rank
 
 RECORD = "position"
+_CLOSED = "position/closed"
 _MEMBERS_SECONDS = 0.05  # for which a list of the job's members is reused
 
 
@@ -165,6 +166,16 @@ class StoredKeeper(Keeper):
             } | {session: step}
         return step > self._gone_at[session] + lead
 
+    def note_close(self) -> None:
+        if self._link.shared and not self._peers:  # a group meets in `close`
+            self._records.commit({_CLOSED: self._job_name()})
+
+    def has_closed_peer(self) -> bool:
+        if self._peers:
+            return bool(self._peers.identities(have_finished=True))
+        found = self._records.get([_CLOSED]).get(_CLOSED)
+        return found is not None and found.value == self._job_name()
+
     def settle(self) -> None:
         for pipeline in registry(self._cluster).pipelines:
             pipeline.steps.drain()
@@ -273,6 +284,9 @@ class StoredKeeper(Keeper):
             "parts": len(self._parts),
             "tables": tables,
         } | ({"blocks": blocks} if blocks else {})
+
+    def _job_name(self) -> bytes:
+        return self.roster().me.rpartition("/")[0].encode()
 
     def _finished(self) -> set[int]:
         found = (

@@ -39,6 +39,7 @@ class DenseValues:
         Returns the names of the tensors that the cluster lacks.
         """
         missing = []
+        self._model.values.load_extra(self._model.parts)
         for name, tensor in self._tensors().items():
             whole = values.read(self._model.store, {}, [name]).get(name)
             if whole is None or not fits(whole.shape, tensor):
@@ -82,6 +83,9 @@ class DenseValues:
                 sums[name] = samples.checksum([whole]) if is_finite else None
             if ranks.rank in writers:
                 copies[name] = values.Copy(whole.detach().cpu().clone(), (0, 0))
+        if ranks.rank in writers:
+            extra = self._model.parts.extra.save().items()
+            copies |= {name: values.Copy(x, (0, 0)) for name, x in extra}
         stored = _merge(ranks.gather(sums if ranks.rank in chosen else {}))
         write = functools.partial(self._model.values.write, copies, True)
         for writer in writers:

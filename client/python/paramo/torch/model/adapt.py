@@ -74,6 +74,9 @@ class Adaptation:
             else:
                 self._saved = tensors
                 self._records |= dict.fromkeys(REPLICA)
+                for key in parts.extra.modules.keys() & tensors.keys():
+                    data = values.encode_weights(tensors[key])
+                    self._records[VALUE + key] = data
                 run |= {"clock": None, "progress": training["progress"]}
                 run["step"] = training["progress"]["steps"]
         if model.dense == "servers":

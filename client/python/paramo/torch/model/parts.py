@@ -8,6 +8,7 @@ from typing import Any
 from torch import Tensor, nn
 
 from paramo.torch import private
+from paramo.torch.model.extra_state import ExtraState
 from paramo.torch.step.module import TableModule
 from paramo.torch.table import selection
 from paramo.torch.table.rows import Rows, by_handle
@@ -74,6 +75,7 @@ class Parts:
         ]
         self.tables: dict[str, Rows] = {}
         plain = selection.plain_names(model)
+        self.extra = ExtraState(model, plain)
         for path, module in model.named_modules():
             if isinstance(module, TableModule):
                 name = f"{plain[path]}.weight".lstrip(".")

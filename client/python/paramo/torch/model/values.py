@@ -156,6 +156,13 @@ class Values:
             else:
                 self.mark_saved(name, tensor)
 
+    def load_extra(self, parts: Parts) -> None:
+        """Skips the states that this process has loaded or saved before."""
+        wanted = parts.extra.modules.keys() - self._saved.keys()
+        parts.extra.load(found := read(self._store, {}, wanted))
+        for name, packed in found.items():
+            self.mark_stored(name, encode_weights(packed), (0, 0))
+
     def undo_load(self, parameters: Iterable[Tensor]) -> None:
         for parameter in parameters:
             if parameter in self._displaced:
@@ -196,6 +203,8 @@ class Values:
             ):
                 if (plain := _copy_tensor(tensor)) is not None:
                     yield name, Copy(plain, _version(tensor))
+        for name, packed in parts.extra.save().items():
+            yield name, Copy(packed, (0, 0))
 
     def write(
         self, copies: Mapping[str, Copy], always: bool, **more: Any

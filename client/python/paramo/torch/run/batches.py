@@ -20,10 +20,11 @@ from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Pace
 from paramo.torch.data.sampler import DatasetSource, Sampler
 from paramo.torch.data.stored import StoredKeeper
-from paramo.torch.messages import NEW_RUN, invalid, say, warn
+from paramo.torch.messages import NEW_RUN, invalid, read_ahead_error, say, warn
 from paramo.torch.run import preemption, stopping
 from paramo.torch.run.state import RunState
 from paramo.torch.run.stop_request import RunStopped
+from paramo.torch.step import clipping
 from paramo.torch.step.prefetcher import PrefetchedLoader
 
 # So many loops in a row that do not advance the epoch are taken to be endless.
@@ -46,13 +47,14 @@ class Batches:
     """Yields the batches of the run `watched`, which SIGTERM saves."""
 
     def __init__(
-        self, state: RunState, pace: Pace, adapts: bool, watched: Any
+        self, state: RunState, pace: Pace, watched: Any, timeout: float
     ) -> None:
         self._state = state
         self._progress = state.progress
         self.pace = pace
         self._watched = watched
-        self.feed = Feed(pace, adapts, state.timing.waiting)
+        adapts = state.decision.plan.adapts
+        self.feed = Feed(pace, adapts, state.timing.waiting, timeout)
         self._has_epoch = state.policy.owns_epoch
         self.has_looped = False
         self._latest: Loop | None = None
@@ -74,6 +76,12 @@ class Batches:
         ledger = self.feed.current()
         has_begun = ledger.epoch >= self.epoch and ledger.has_begun()
         return has_begun or self._progress.batch > 0
+
+    def note_close(self) -> None:
+        """Keeps the peers from waiting for the rest of this worker's loader."""
+        left = self._unfinished
+        if left and isinstance(left.loop.source, LoaderSource):
+            self.pace.keeper.note_close()
 
     def prepare_load(self) -> None:
         """Call this before the workers meet to load a position, if this worker
@@ -136,6 +144,8 @@ class Batches:
         batches = pace.around(loop, batches)
         pace.is_in_loop = True
         steps = None
+        pushes = self._state.pipeline.steps.count
+        is_unchecked = following is not None
         try:
             with (
                 stopping.stopping_on_error(self._watched),
@@ -146,6 +156,9 @@ class Batches:
                     self._unfinished = begun
                     self._state.timing.note_batch(loop.take_examples(batch))
                     yield batch
+                    if is_unchecked:
+                        is_unchecked = False
+                        self._check_trained(pushes)
                     pace.after_batch()
         finally:
             # A variable may have kept this loop alive until after the next.
@@ -171,6 +184,17 @@ class Batches:
             pace.end_epoch(epoch)
         if was_over and following:
             yield from self.one_epoch(following())
+
+    def _check_trained(self, pushes: int) -> None:
+        """Refuses Lightning's request for a second batch before it has trained
+        the first, because each step would count the next batch too."""
+        pipeline = self._state.pipeline
+        if pipeline.steps.count > pushes or not callers.is_lightning():
+            return
+        has_rows = any(x.get() for x in pipeline.tables.all_gradients())
+        dense = clipping.dense_gradients(self._state.optimizer)
+        if not (has_rows or dense):
+            raise read_ahead_error()
 
     def _end_own_loader(self) -> None:
         """Ends the epoch in which a loop has left this worker's own loader."""

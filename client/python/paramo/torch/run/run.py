@@ -112,6 +112,7 @@ class Run(Generic[P]):
                 existing = existing or (label and other._existing)
                 abandon |= other.state.decision.plan.facts.abandons
         self._existing: str | None = existing
+        self._timeout = timeout
         tables = Parts(model.module).tables if model else {}
         names = {rows: key for key, rows in tables.items()}
         self.pipeline = Pipeline(cluster, optimizer, names)
@@ -259,6 +260,8 @@ class Run(Generic[P]):
                 ending = ending_of(Reason.ERROR, error)
             if ending.finishes and self.recorder:
                 self.recorder.before_finish(self.batches)
+                if not self.state.cluster.closed:
+                    self.batches.note_close()
             if ending.goes_back:
                 self._save_alone(ending, error)
             elif ending.purpose is not Purpose.LEAVE:
@@ -319,7 +322,8 @@ class Run(Generic[P]):
         shared = registry(state.cluster)
         feed = None
         recorder = self.recorder
-        existing = self._existing
+        if state.model:  # refuses a state that no save could store
+            state.model.parts.extra.save()
         if state.policy.has_tables:
             shared.job_sharing.admit(self, placement.needs_job())
         process.hand_over_job(state.cluster, placement.fits_job, cleanup)
@@ -339,7 +343,7 @@ class Run(Generic[P]):
         if state.model:
             pace = placement.make_pace(state.model)
             pace.between_steps = functools.partial(stopping.between_steps, self)
-            self._batches = Batches(state, pace, existing == "adapt", self)
+            self._batches = Batches(state, pace, self, self._timeout)
             feed = self._batches.feed
         label = recorder.label if recorder else None
         self.saver = Saver(state, placement, feed, label)

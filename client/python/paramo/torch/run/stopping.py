@@ -10,20 +10,21 @@ import math
 import threading
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import torch
 
 from paramo.internal import Link, Membership
+from paramo.job import Job
 from paramo.torch import open_runs
 from paramo.torch.messages import say
 from paramo.torch.open_runs import Reason
 from paramo.torch.run import preemption
+from paramo.torch.run.placement import SavePlacement
+from paramo.torch.run.saver import Saver
+from paramo.torch.run.state import RunState
 from paramo.torch.run.stop_request import Cause, RunStopped
 from paramo.torch.step.dry_run import running
-
-if TYPE_CHECKING:
-    from paramo.torch.run.run import Run
 
 # A worker without batches waits this long for the step at which its peers stop.
 _IDLE_SECONDS = 1.0
@@ -31,7 +32,27 @@ _IDLE_SECONDS = 1.0
 _STEPS_ALONE_MAX = 100
 
 
-def after_step(run: Run[Any]) -> None:
+class Run(Protocol):
+    """Lists what a stop needs from a run."""
+
+    state: RunState
+    saver: Saver
+
+    @property
+    def placement(self) -> SavePlacement: ...
+
+    @property
+    def job(self) -> Job | None: ...
+
+    @property
+    def is_in_loop(self) -> bool: ...
+
+    def end(
+        self, reason: Reason, error: BaseException | None = None
+    ) -> None: ...
+
+
+def after_step(run: Run) -> None:
     """Stops if the step has ended an iteration of a loop without `batches`."""
     runs = _thread_runs()
     request = run.state.stop
@@ -55,7 +76,7 @@ def after_step(run: Run[Any]) -> None:
         stop(request.cause)
 
 
-def between_steps(run: Run[Any], is_idle: bool) -> None:
+def between_steps(run: Run, is_idle: bool) -> None:
     """Stops between two iterations of a loop over `batches`."""
     runs = _thread_runs()
     request = run.state.stop
@@ -73,7 +94,7 @@ def between_steps(run: Run[Any], is_idle: bool) -> None:
 
 
 @contextlib.contextmanager
-def stopping_on_error(run: Run[Any]) -> Iterator[None]:
+def stopping_on_error(run: Run) -> Iterator[None]:
     """Treats a loop's error as part of a pending SIGTERM, because a signal to
     the process group also kills a DataLoader's workers."""
     try:
@@ -107,7 +128,7 @@ def is_job_stopped() -> bool:
     return any(x.is_stopped for x in _members(_thread_runs()))
 
 
-def was_cut_short(run: Run[Any]) -> bool:
+def was_cut_short(run: Run) -> bool:
     """Returns whether `paramo job stop` has ended the run's loop, and saves
     if a loop over the job's leased data has noticed that by itself."""
     state = run.state
@@ -119,23 +140,23 @@ def was_cut_short(run: Run[Any]) -> bool:
     return state.stop.has_saved
 
 
-def _thread_runs() -> list[Run[Any]]:
+def _thread_runs() -> list[Run]:
     return open_runs.trained_by(threading.current_thread())
 
 
-def _is_plain_loop_stopped(runs: list[Run[Any]]) -> bool:
+def _is_plain_loop_stopped(runs: list[Run]) -> bool:
     if any(x.is_in_loop for x in runs):
         return False
     causes = [x.state.stop.cause for x in runs]
     return Cause.JOB_STOP in causes or _have_agreed(runs)
 
 
-def _is_plain_loop_preempted(run: Run[Any]) -> bool:
+def _is_plain_loop_preempted(run: Run) -> bool:
     is_last = preemption.watched()[-1:] == [run] and not run.is_in_loop
     return is_last and run.placement.agrees_to_stop(is_idle=False)
 
 
-def _have_agreed(runs: list[Run[Any]]) -> bool:
+def _have_agreed(runs: list[Run]) -> bool:
     """Returns whether all workers of a stopped job stop at this step."""
     members = _members(runs)
     # A loop over leased data ends by itself; see `was_cut_short`.
@@ -149,7 +170,7 @@ def _have_agreed(runs: list[Run[Any]]) -> bool:
     return any(x.is_stopped for x in members)
 
 
-def _stop_at_next_forward(run: Run[Any]) -> None:
+def _stop_at_next_forward(run: Run) -> None:
     """Waits until the loop has stepped its scheduler and its other objects."""
     request = run.state.stop
     model = run.state.model
@@ -175,7 +196,7 @@ def _stop_at_next_forward(run: Run[Any]) -> None:
         request.hooks.enter_context(hook)
 
 
-def _save(runs: list[Run[Any]]) -> None:
+def _save(runs: list[Run]) -> None:
     for run in runs:
         run.state.stop.remove_hooks()
     for run in runs:
@@ -183,7 +204,7 @@ def _save(runs: list[Run[Any]]) -> None:
         run.state.stop.cause = None
 
 
-def _save_stopped_job(runs: list[Run[Any]]) -> None:
+def _save_stopped_job(runs: list[Run]) -> None:
     _save(runs)
     for run in runs:
         run.state.stop.has_saved = True
@@ -196,7 +217,7 @@ def _save_stopped_job(runs: list[Run[Any]]) -> None:
             )
 
 
-def _members(runs: list[Run[Any]]) -> list[Membership]:
+def _members(runs: list[Run]) -> list[Membership]:
     """Returns the runs' memberships, and lists the workers that have no job."""
     jobs = dict.fromkeys(run.job for run in runs)
     return [Membership(job) for job in jobs if job]

@@ -170,6 +170,8 @@ class DenseSet:
             if tensor not in pulled and (tensor in held or not model.is_in_use)
         ]
         model.values.load(model.parts, model.entries, names)
+        if not model.is_in_use:
+            model.values.load_extra(model.parts)
 
     def open(self, frozen: Collection[str] = ()) -> list[RemoteParameter]:
         """Opens and returns the parameters that have become trainable.

@@ -16,7 +16,7 @@ from paramo.torch.data.pace import Pace, Waited, explaining_deadlock
 from paramo.torch.data.pushes import Notes
 from paramo.torch.data.receipts import STEPS_KEY
 from paramo.torch.data.stored import StoredKeeper
-from paramo.torch.messages import warn_of_read_ahead
+from paramo.torch.messages import read_ahead_error
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import registry
 from paramo.torch.run.state import RunState
@@ -88,7 +88,7 @@ class JobPace(Pace):
         """A loop that reads ahead trains its last batch after the epoch."""
         if self._skipped_first and not self.is_in_loop:
             self._skipped_first = False
-            warn_of_read_ahead()
+            raise read_ahead_error()
 
     def end_epoch(self, epoch: int) -> None:
         super().end_epoch(epoch)
@@ -163,7 +163,9 @@ class JobPace(Pace):
         for saves in self._all_saves() if has_stepped else ():
             saves.miss_step()
         self._empty_rounds += not has_stepped
-        if self._empty_rounds >= _EMPTY_ROUNDS_PER_SAVE:
+        # A worker that joins would count the rounds since the save as steps.
+        limit = 1 if self.awaits_worker else _EMPTY_ROUNDS_PER_SAVE
+        if self._empty_rounds >= limit:
             self._save_step()
         goes_on = any(
             _Flag.UNFINISHED in flags and (epoch - of) % _EPOCHS < _EPOCHS // 2

@@ -12,7 +12,7 @@ from paramo.cluster import Cluster
 from paramo.errors import NotFound
 from paramo.torch.embedding import to_table
 from paramo.torch.messages import warn
-from paramo.torch.model import values
+from paramo.torch.model import extra_state, values
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.parts import Parts, module_of, shape_of
 from paramo.torch.serving.source import T, View, refusal
@@ -36,12 +36,14 @@ class Weights(NamedTuple):
     Attributes:
         values: all its dense ones, on the host. Nothing writes to them.
         records: the version of each stored value.
+        extra: the modules' extra states, as `ExtraState.load` takes them.
     """
 
     view: View
     values: dict[str, Tensor]
     tables: dict[str, BoundTable]
     records: dict[str, int]
+    extra: dict[str, Tensor]
 
 
 class _FollowedTable:
@@ -102,7 +104,10 @@ class Binding:
             stored = {k: records[k] for k in dense if k in records}
             found |= self._read_records(view, stored, known)
             self._check_shapes(found)
-        return Weights(view, found, tables, records)
+            keys = self._parts.extra.modules.keys() & records.keys()
+            found |= self._read_records(view, {k: records[k] for k in keys})
+        extra = {k: found.pop(k) for k in list(found) if extra_state.is_key(k)}
+        return Weights(view, found, tables, records, extra)
 
     def convert(self, first: Weights) -> None:
         """Turns embeddings into tables, and allocates the other parameters."""
@@ -197,12 +202,13 @@ class Binding:
                 hint="pass checkpoint_steps= to its trainers",
             )
         found: dict[str, Tensor] = self._own(values.decode(saved))
+        extra = {k: found.pop(k) for k in list(found) if extra_state.is_key(k)}
         missing = sorted(found.keys() - self._parts.tensors.keys())
         if missing and self._strict:
             raise refusal(f"the model lacks {', '.join(missing)}", _HINT)
         found = {k: x for k, x in found.items() if k not in missing}
         self._check_shapes(found)
-        return found
+        return found | extra
 
     def _pull(
         self, view: View, entries: Mapping[str, Entry], names: list[str]
@@ -218,7 +224,10 @@ class Binding:
         return {name: torch.from_numpy(pulled[x]) for name, x in tables.items()}
 
     def _read_records(
-        self, view: View, records: Mapping[str, int], known: Weights | None
+        self,
+        view: View,
+        records: Mapping[str, int],
+        known: Weights | None = None,
     ) -> dict[str, Tensor]:
         """Shares the values that are unchanged since `known`."""
         held, kept = (known.records, known.values) if known else ({}, {})

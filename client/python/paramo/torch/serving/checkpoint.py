@@ -11,7 +11,7 @@ from paramo.cluster import Cluster, connect
 from paramo.local import LocalCluster
 from paramo.rules import Normal
 from paramo.torch import private
-from paramo.torch.model import values
+from paramo.torch.model import extra_state, values
 from paramo.torch.model.bound import describe
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.parts import Parts
@@ -45,6 +45,7 @@ def load_locally(
     layout = _Layout(module)
     saved = layout.select(checkpoint_files.open_checkpoint(checkpoint), prefix)
     known = set(layout.parts.tensors).union(*map(layout.keys_of, layout.names))
+    known |= set(filter(extra_state.is_key, saved))
     if strict and (extra := sorted(saved.keys() - known)):
         raise refusal(
             f"the model lacks {', '.join(extra[:5])} of the checkpoint",
@@ -115,7 +116,7 @@ class _Layout:
         return {
             key.removeprefix(whole[0]): x
             for key, x in entries.items()
-            if key.startswith(whole[0]) and not key.endswith("_extra_state")
+            if key.startswith(whole[0])
         }
 
     def _lacking(self, keys: Collection[str], root: str) -> list[str]:
@@ -159,6 +160,9 @@ def _store_model(cluster: Cluster, layout: _Layout, saved: Saved) -> None:
             kind = "parameter" if is_parameter else "buffer"
             entries[name] = describe(tensor, kind, "stored")
             records[VALUE + name] = values.encode_tensor(tensor)
+    for name in parts.extra.modules.keys() & saved.keys():
+        packed = extra_state.pack(name, saved[name].read())
+        records[VALUE + name] = values.encode_tensor(packed)
     ModelStore(cluster, MODEL).write(records, entries=lambda _: entries)
 
 

@@ -64,6 +64,7 @@ class DenseValues:
     ) -> None:
         parts = Parts(model)
         self._own = parts.tensors
+        self._extra = parts.extra
         self._is_fixed = is_fixed
         self.queued = QueuedWork(self._own.values())
         self._buffers = frozenset(parts.buffers)
@@ -84,6 +85,7 @@ class DenseValues:
         )
         originals = self._originals(first)
         self._write(self._upload(originals))
+        self._extra.load(first.extra)
         self.synchronize()
         self._redirection = Redirection(model, self._own.values(), current)
         self.first = self._loaded(first, originals, {}, {})
@@ -110,6 +112,7 @@ class DenseValues:
                 for name, x in staged.originals.items()
             }
         )
+        self._extra.load(staged.weights.extra)
         self._written = written & self._buffers
         self.synchronize()
         return self._loaded(staged.weights, staged.originals, {}, {})
