@@ -18,9 +18,9 @@ from paramo.torch import private
 from paramo.torch.messages import check_count
 from paramo.torch.pretrained.loading import PretrainedLoads
 from paramo.torch.table import selection
-from paramo.torch.table.built import BuiltTensor, record_of
-from paramo.torch.table.built_rows import BuiltRows
-from paramo.torch.table.distribution import Distribution
+from paramo.torch.table.initial.built import BuiltTensor, record_of
+from paramo.torch.table.initial.built_rows import BuiltRows
+from paramo.torch.table.initial.distribution import Distribution
 
 
 @contextlib.contextmanager

@@ -28,16 +28,17 @@ from paramo.torch.run import process
 from paramo.torch.run.label import label_of
 from paramo.torch.step import accelerated
 from paramo.torch.step.table_set import check_connection
-from paramo.torch.table import combined, selection, torchrec_configs, translate
+from paramo.torch.table import selection, torchrec_configs
 from paramo.torch.table import table_options as per_table
-from paramo.torch.table.built import (
+from paramo.torch.table.initial.built import (
     has_values,
     is_unplaced,
     record_of,
     released,
 )
-from paramo.torch.table.first_rows import FirstRows
+from paramo.torch.table.initial.first_rows import FirstRows
 from paramo.torch.table.rows import by_handle
+from paramo.torch.table.rules import combined, translate
 from paramo.torch.table.selection import Tables
 from paramo.torch.team import team_of, uses_ddp
 

@@ -22,7 +22,7 @@ from paramo.torch.registry import registry
 from paramo.torch.step.dry_run import running
 from paramo.torch.step.module import TableModule
 from paramo.torch.step.reads import reads
-from paramo.torch.table.reset import admit_reset
+from paramo.torch.table.initial.reset import admit_reset
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.spec import TableSpec, Winner
 from paramo.torch.tensor import jagged

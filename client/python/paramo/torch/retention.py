@@ -14,8 +14,8 @@ from torch import Tensor
 from paramo.errors import NotFound
 from paramo.snapshot import Location, SnapshotStore
 from paramo.torch.messages import invalid
-from paramo.torch.table import snapshots
-from paramo.torch.table.checkpoint_files import open_checkpoint
+from paramo.torch.table.checkpoints import snapshots
+from paramo.torch.table.checkpoints.checkpoint_files import open_checkpoint
 
 # Larger entries hold rows or moments, and no reference.
 _REFERENCE_BYTES_MAX = 1 << 16

@@ -15,10 +15,10 @@ from torch import Tensor, nn, optim
 from paramo.torch.build import building
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.table import meta
-from paramo.torch.table.built import BuiltTensor, record_of
-from paramo.torch.table.built_rows import BuiltRows
-from paramo.torch.table.distribution import Distribution
+from paramo.torch.table.initial import meta
+from paramo.torch.table.initial.built import BuiltTensor, record_of
+from paramo.torch.table.initial.built_rows import BuiltRows
+from paramo.torch.table.initial.distribution import Distribution
 from paramo.torch.tensor import sharded
 
 

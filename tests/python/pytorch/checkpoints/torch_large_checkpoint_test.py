@@ -9,6 +9,7 @@ import pytest
 
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
+from paramo.torch.table.checkpoints import checkpoint  # noqa: E402
 import torch.distributed.checkpoint as dcp  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.distributed.checkpoint import state_dict as states  # noqa: E402
@@ -69,7 +70,7 @@ def start(request, client, name, monkeypatch):
         train(model, optimizer)
         return model, optimizer
 
-    monkeypatch.setattr("paramo.torch.table.checkpoint._INLINE_BYTES_MAX", 9)
+    monkeypatch.setattr(checkpoint, "_INLINE_BYTES_MAX", 9)
     return start
 
 
@@ -113,7 +114,7 @@ def test_other_savers_fail_too(start, tmp_path):
 
 def test_accelerate_prepares_the_optimizer(client, name, monkeypatch):
     accelerate = pytest.importorskip("accelerate")
-    monkeypatch.setattr("paramo.torch.table.checkpoint._INLINE_BYTES_MAX", 9)
+    monkeypatch.setattr(checkpoint, "_INLINE_BYTES_MAX", 9)
     model = nn.Sequential(nn.Embedding(5, 2), nn.Linear(2, 1))
     twin = copy.deepcopy(model)
     plain, own = (torch.optim.Adagrad(x.parameters()) for x in (model, twin))
@@ -127,7 +128,7 @@ def test_transformers_trains_and_saves_the_model(
     client, name, tmp_path, monkeypatch
 ):
     hf = pytest.importorskip("transformers")
-    monkeypatch.setattr("paramo.torch.table.checkpoint._INLINE_BYTES_MAX", 9)
+    monkeypatch.setattr(checkpoint, "_INLINE_BYTES_MAX", 9)
     config = hf.BertConfig(
         vocab_size=9, hidden_size=12, num_hidden_layers=1, intermediate_size=4
     )

@@ -16,6 +16,7 @@ torch = pytest.importorskip("torch")
 hf = pytest.importorskip("transformers", minversion="5.27")
 
 import paramo.torch as remote  # noqa: E402
+from paramo.torch.table.checkpoints import checkpoint  # noqa: E402
 from language_model import TABLE, TOKENS, configure  # noqa: E402
 from pretrained_model import (  # noqa: E402
     BYTES_MIN,
@@ -425,7 +426,7 @@ def test_a_failed_save_leaves_the_earlier_model_or_none(
 def test_a_state_without_rows_is_saved_only_at_its_own_step(
     start, base, tmp_path, monkeypatch, has_snapshots
 ):
-    monkeypatch.setattr("paramo.torch.table.checkpoint._INLINE_BYTES_MAX", 9)
+    monkeypatch.setattr(checkpoint, "_INLINE_BYTES_MAX", 9)
     options = {"snapshots": tmp_path / "store"} if has_snapshots else {}
     model = load(base)
     with start(model, table_options=options) as optimizer:

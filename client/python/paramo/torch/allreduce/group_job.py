@@ -13,7 +13,7 @@ from paramo.internal import Membership
 from paramo.job import Job, _is_failure
 from paramo.torch.data.receipts import keys_on_all_shards
 from paramo.torch.step.table_set import TableSet
-from paramo.torch.table import gradient
+from paramo.torch.table.gradients import gradient
 from paramo.torch.tensor import foreach
 
 _SNAPSHOT_POLL_SECONDS = 0.005

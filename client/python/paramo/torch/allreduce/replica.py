@@ -21,8 +21,8 @@ from paramo.torch.model.statistics import overflowed
 from paramo.torch.model.values import encode
 from paramo.torch.run.state import RunState
 from paramo.torch.step.table_set import hiding_tables
-from paramo.torch.table import combined
 from paramo.torch.table.rows import by_handle
+from paramo.torch.table.rules import combined
 from paramo.torch.tensor import samples
 
 _KINDS = "optimizer, scheduler and state: "

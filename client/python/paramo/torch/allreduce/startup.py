@@ -18,7 +18,7 @@ from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.placement import StartPlacement
 from paramo.torch.run.plan import Source, StartPlan
 from paramo.torch.run.state import RunState
-from paramo.torch.table import combined
+from paramo.torch.table.rules import combined
 from paramo.torch.table.spec import Winner
 
 # The run's field that says how its dense layers differ from its tables. It

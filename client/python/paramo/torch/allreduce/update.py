@@ -28,7 +28,7 @@ from paramo.torch.run.step import PROCEED, SKIP, Step, Verdict, rejection
 from paramo.torch.step import accelerated, clipping
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
-from paramo.torch.table import gradient
+from paramo.torch.table.gradients import gradient
 from paramo.torch.tensor import samples
 
 

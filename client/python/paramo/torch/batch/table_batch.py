@@ -15,7 +15,7 @@ from torch import Tensor
 from paramo.internal import Link
 from paramo.torch.batch.call import Call, partition
 from paramo.torch.batch.verdict import Verdict
-from paramo.torch.table.group_gradient import GroupGradient
+from paramo.torch.table.gradients.group_gradient import GroupGradient
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import foreach, transfer
 

@@ -23,10 +23,10 @@ from paramo.torch.run.loads import SavedState, load_state
 from paramo.torch.run.plan import Source, StatePlan
 from paramo.torch.run.run import Run
 from paramo.torch.step import optimizer_state
-from paramo.torch.table import moments, planners, templates
-from paramo.torch.table.moments import MOMENTS
+from paramo.torch.table.checkpoints import moments, planners, templates
+from paramo.torch.table.checkpoints.moments import MOMENTS
+from paramo.torch.table.checkpoints.saved_table import SavedTable
 from paramo.torch.table.rows import Rows, by_handle
-from paramo.torch.table.saved_table import SavedTable
 
 # A stored checkpoint may have only this key, if the model's state has the
 # moments.

@@ -17,7 +17,7 @@ from paramo.torch.external.ranks import Group
 from paramo.torch.external.team import RankTeam
 from paramo.torch.messages import invalid
 from paramo.torch.step import clipping
-from paramo.torch.table import gradient
+from paramo.torch.table.gradients import gradient
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import foreach, transfer
 

@@ -49,8 +49,8 @@ from paramo.torch.run.save_facts import (
 )
 from paramo.torch.run.save_plan import SavePlan
 from paramo.torch.run.state import RunState
-from paramo.torch.run.step_match import StepMatch
 from paramo.torch.run.step import PROCEED, Step, Verdict
+from paramo.torch.run.step_match import StepMatch
 from paramo.torch.run.table_role import RunRole
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push

@@ -16,9 +16,9 @@ from paramo.torch.external.team import RankTeam
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run.state import RunState
-from paramo.torch.table import snapshots
+from paramo.torch.table.checkpoints import snapshots
+from paramo.torch.table.checkpoints.saved_table import SavedTable
 from paramo.torch.table.rows import Rows
-from paramo.torch.table.saved_table import SavedTable
 
 _POLL_SECONDS = 0.05
 _LOADER = "torch.distributed.checkpoint.state_dict_loader"

@@ -17,7 +17,7 @@ from paramo.torch.model.values import decode, encode
 from paramo.torch.run.extras import Extras
 from paramo.torch.run.facts import Saved
 from paramo.torch.run.state import RunState
-from paramo.torch.table import combined
+from paramo.torch.table.rules import combined
 from paramo.torch.tensor import sharded
 
 _PREFIX = "stopped/"

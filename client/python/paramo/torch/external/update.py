@@ -22,7 +22,7 @@ from paramo.torch.run.step import PROCEED, SKIP, Step, Verdict, rejection
 from paramo.torch.run.stop_request import Cause
 from paramo.torch.step import accelerated, clipping
 from paramo.torch.step.pipeline import Push
-from paramo.torch.table import gradient
+from paramo.torch.table.gradients import gradient
 from paramo.torch.tensor import samples, sharded
 
 _NORM_TOLERANCE = 0.01  # 16-bit sums of one batch may differ by this much

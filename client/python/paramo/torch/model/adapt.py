@@ -22,9 +22,10 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.parts import fits, shape_of
 from paramo.torch.model.store import REPLICA, VALUE
 from paramo.torch.names import find_table, step_count_name, table_name
-from paramo.torch.table import row_ages, selection, translate
+from paramo.torch.table import row_ages, selection
 from paramo.torch.table.rows import Rows
-from paramo.torch.table.sparse_adam import StepCount
+from paramo.torch.table.rules import translate
+from paramo.torch.table.rules.sparse_adam import StepCount
 from paramo.torch.table.target import initializer_of, limits_of
 
 

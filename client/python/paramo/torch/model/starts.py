@@ -16,7 +16,7 @@ from typing import Any
 from paramo.snapshot import SnapshotStore
 from paramo.torch.model.store import CHECKPOINTS, ModelStore
 from paramo.torch.names import digest
-from paramo.torch.table import snapshots
+from paramo.torch.table.checkpoints import snapshots
 
 STARTS_MAX = 1000
 STORES_MAX = 16

@@ -31,7 +31,7 @@ from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
 from paramo.torch.servers.placement import OnServers, untrained
 from paramo.torch.step import optimizer_state
-from paramo.torch.table import combined, translate
+from paramo.torch.table.rules import combined, translate
 from paramo.torch.team import count_workers, team_of
 
 _DENSE_OPTIONS = inspect.signature(Cluster.dense).parameters.keys()

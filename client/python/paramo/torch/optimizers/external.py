@@ -26,7 +26,7 @@ from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
 from paramo.torch.step.prefetcher import unwrap
 from paramo.torch.step.table_set import hiding_tables
-from paramo.torch.table.moments import MOMENTS
+from paramo.torch.table.checkpoints.moments import MOMENTS
 
 _POLICY = Policy(
     returns_ack=False,

@@ -33,9 +33,10 @@ from paramo.torch.run.label import label_of
 from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
 from paramo.torch.step import accelerated, clipping
-from paramo.torch.table import combined, meta
-from paramo.torch.table.built import record_of
+from paramo.torch.table.initial import meta
+from paramo.torch.table.initial.built import record_of
 from paramo.torch.table.rows import by_handle
+from paramo.torch.table.rules import combined
 from paramo.torch.team import count_workers
 
 _GROUP_OPTIONS = {"rank", "lease", "listen", "advertise", "insecure_listen"}

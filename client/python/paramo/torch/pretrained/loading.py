@@ -21,7 +21,7 @@ from torch import Tensor, nn
 
 from paramo.errors import InvalidArgument
 from paramo.torch.messages import warn
-from paramo.torch.table.row_files import RowFiles, Stamp, stamp_of
+from paramo.torch.table.initial.row_files import RowFiles, Stamp, stamp_of
 
 _LOADER = "_load_pretrained_model"
 _DISTRIBUTED_LOADER = "_load_and_finalize_distributed_pretrained_model"

@@ -24,7 +24,7 @@ from paramo.torch import callers, foreign, private
 from paramo.torch.pretrained import tensor_file
 from paramo.torch.pretrained.folder import Folder
 from paramo.torch.step.module import TableModule
-from paramo.torch.table import checkpoint
+from paramo.torch.table.checkpoints import checkpoint
 from paramo.torch.table.marks import Marks
 from paramo.torch.table.rows import Rows
 from paramo.torch.team import has_process_group

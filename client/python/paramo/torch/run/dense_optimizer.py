@@ -9,7 +9,7 @@ from torch import Tensor, optim
 from paramo.torch import private
 from paramo.torch.messages import invalid
 from paramo.torch.step.table_set import hiding_tables
-from paramo.torch.table.combined import members_of
+from paramo.torch.table.rules.combined import members_of
 
 _START_AT_ZERO = optim.Adam, optim.AdamW, optim.RMSprop, optim.SGD
 

@@ -14,7 +14,7 @@ from torch import Tensor
 
 from paramo.torch import callers, private
 from paramo.torch.data.position import PLACEMENT, POSITION
-from paramo.torch.table import planners
+from paramo.torch.table.checkpoints import planners
 from paramo.torch.tensor import samples, sharded
 
 _RUN_KEYS = POSITION, PLACEMENT

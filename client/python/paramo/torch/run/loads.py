@@ -14,7 +14,7 @@ from paramo.torch.run.placement import SavePlacement
 from paramo.torch.run.plan import Source, StatePlan
 from paramo.torch.run.state import RunState
 from paramo.torch.step import optimizer_state
-from paramo.torch.table.model_load import ModelLoad
+from paramo.torch.table.checkpoints.model_load import ModelLoad
 
 
 class SavedState(Protocol):

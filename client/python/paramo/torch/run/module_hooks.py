@@ -13,8 +13,8 @@ from paramo.torch.run.placement import SavePlacement
 from paramo.torch.run.state import RunState
 from paramo.torch.step.module import TableModule
 from paramo.torch.table import selection
-from paramo.torch.table.model_load import ModelLoad
-from paramo.torch.table.saved_rows import SavedRows
+from paramo.torch.table.checkpoints.model_load import ModelLoad
+from paramo.torch.table.checkpoints.saved_rows import SavedRows
 
 _ORIGIN = "paramo_origin"  # in the metadata of the model's own module
 

@@ -29,7 +29,7 @@ from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, Step, Verdict, rejection
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
-from paramo.torch.table.model_load import ModelLoad
+from paramo.torch.table.checkpoints.model_load import ModelLoad
 from paramo.torch.team import Team, has_process_group, team_of
 
 

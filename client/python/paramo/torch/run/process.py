@@ -22,7 +22,7 @@ from paramo.torch.open_runs import Reason
 from paramo.torch.registry import registry
 from paramo.torch.run.save_facts import Change
 from paramo.torch.run.state import RunState
-from paramo.torch.table import placeholder
+from paramo.torch.table.rules import placeholder
 
 
 def place_of(cluster: Cluster) -> object:

@@ -18,8 +18,8 @@ from paramo.torch.run.facts import Kind, Occasion
 from paramo.torch.run.heartbeat import RunHeartbeat
 from paramo.torch.run.label import FIRST, Label
 from paramo.torch.run.plan import Source, StartPlan
-from paramo.torch.run.start_table import Action
 from paramo.torch.run.script import Script
+from paramo.torch.run.start_table import Action
 from paramo.torch.run.state import RunState
 from paramo.torch.team import ProcessTeam, Team
 

@@ -66,7 +66,7 @@ from paramo.torch.run.table_role import RunRole
 from paramo.torch.run.timing import RunName, Timing
 from paramo.torch.step import accelerated, optimizer_state
 from paramo.torch.step.pipeline import Pipeline
-from paramo.torch.table import planners
+from paramo.torch.table.checkpoints import planners
 from paramo.torch.table.role import Role
 
 P = TypeVar("P", bound=Placement)

@@ -21,8 +21,8 @@ from paramo.torch.run.decision import find_early_state
 from paramo.torch.run.facts import Facts, Kind, Occasion
 from paramo.torch.run.placement import StartPlacement
 from paramo.torch.run.plan import Source, StartPlan
-from paramo.torch.run.start_table import Action, Refusal, choose
 from paramo.torch.run.recorder import RunRecorder
+from paramo.torch.run.start_table import Action, Refusal, choose
 from paramo.torch.run.state import Policy, RunState
 from paramo.torch.table import binding
 from paramo.torch.table.marks import Marks

@@ -26,7 +26,7 @@ from paramo.torch.servers.change_claims import ChangeClaims, Claim
 from paramo.torch.servers.closing_peers import ClosingPeers
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.servers.parameter import RemoteParameter
-from paramo.torch.table.model_load import ModelLoad
+from paramo.torch.table.checkpoints.model_load import ModelLoad
 from paramo.torch.team import team_of
 from paramo.torch.tensor.samples import exact_checksum
 

@@ -12,8 +12,8 @@ from torch import Tensor
 from paramo.torch import private
 from paramo.torch.servers.parameter import RemoteParameter
 from paramo.torch.step.push_plan import OptionWatch
-from paramo.torch.table import decay, translate
-from paramo.torch.table.translate import Group
+from paramo.torch.table.rules import decay, translate
+from paramo.torch.table.rules.translate import Group
 from paramo.torch.tensor import foreach
 from paramo.torch.tensor.download import Download
 

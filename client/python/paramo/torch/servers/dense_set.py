@@ -23,9 +23,9 @@ from paramo.torch.servers.parameter import (
     open_parameters,
     read_moments,
 )
-from paramo.torch.table import translate
 from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Marks, WriteCheck
-from paramo.torch.table.translate import Group
+from paramo.torch.table.rules import translate
+from paramo.torch.table.rules.translate import Group
 from paramo.torch.team import team_of
 from paramo.torch.tensor import transfer
 from paramo.torch.tensor.samples import GradientWatch

@@ -17,7 +17,7 @@ from paramo.torch.model.manifest import Entry
 from paramo.torch.model.store import ModelStore
 from paramo.torch.names import positional_tensors, table_name
 from paramo.torch.table.rows import by_handle
-from paramo.torch.table.translate import Group
+from paramo.torch.table.rules.translate import Group
 from paramo.torch.team import team_of
 
 

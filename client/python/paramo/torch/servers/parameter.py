@@ -12,8 +12,8 @@ from paramo.dense import Dense
 from paramo.internal import Link
 from paramo.rules import Rule
 from paramo.torch import private
-from paramo.torch.table import translate
-from paramo.torch.table.translate import array
+from paramo.torch.table.rules import translate
+from paramo.torch.table.rules.translate import array
 from paramo.torch.tensor import transfer
 
 # Uploaded in place of first values that are not finite, which servers refuse.

@@ -24,7 +24,6 @@ from paramo.torch.run import preemption
 from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.placement import Placement, weighted_mean
 from paramo.torch.run.plan import StartPlan
-from paramo.torch.run.start_table import Action
 from paramo.torch.run.save_facts import (
     Change,
     Obstacle,
@@ -33,6 +32,7 @@ from paramo.torch.run.save_facts import (
     SaveFacts,
 )
 from paramo.torch.run.save_plan import MID_RUN_REQUESTS, SavePlan
+from paramo.torch.run.start_table import Action
 from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, Step, Verdict
 from paramo.torch.run.stop_request import RunStopped
@@ -47,7 +47,7 @@ from paramo.torch.servers.startup import Startup
 from paramo.torch.servers.step_checks import StepChecks
 from paramo.torch.step import clipping
 from paramo.torch.step.pipeline import Push
-from paramo.torch.table.model_load import ModelLoad
+from paramo.torch.table.checkpoints.model_load import ModelLoad
 from paramo.torch.team import JobTeam, await_process_group
 from paramo.torch.tensor import second_order, transfer
 from paramo.torch.tensor.virtual import Virtual

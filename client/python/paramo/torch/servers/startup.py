@@ -9,14 +9,15 @@ from paramo.row_state import State
 from paramo.torch.data.stored import RECORD
 from paramo.torch.model.adapt import has_rule
 from paramo.torch.run.plan import Source, StartPlan
-from paramo.torch.run.start_table import TRAINED, Action
 from paramo.torch.run.start import warn_of_untrained
+from paramo.torch.run.start_table import TRAINED, Action
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_set import DenseSet
-from paramo.torch.table import checkpoint, translate
+from paramo.torch.table.checkpoints import checkpoint
+from paramo.torch.table.checkpoints.model_load import ModelLoad
 from paramo.torch.table.marks import Marks
-from paramo.torch.table.model_load import ModelLoad
 from paramo.torch.table.rows import Rows
+from paramo.torch.table.rules import translate
 from paramo.torch.table.spec import Winner
 from paramo.torch.team import team_of
 

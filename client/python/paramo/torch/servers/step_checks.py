@@ -11,8 +11,9 @@ from paramo.torch.servers.buffer_checks import BufferChecks
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.step import clipping
 from paramo.torch.step.table_set import TableSet
-from paramo.torch.table import gradient, translate
+from paramo.torch.table.gradients import gradient
 from paramo.torch.table.rows import Rows
+from paramo.torch.table.rules import translate
 from paramo.torch.team import uses_ddp
 
 # About 50 ms of a step for a log that writes 300 to 400 MB/s.

@@ -16,8 +16,9 @@ from paramo.torch.model import extra_state, values
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.parts import Parts, module_of, shape_of
 from paramo.torch.serving.source import T, View, refusal
-from paramo.torch.table import meta, selection
-from paramo.torch.table.built import released
+from paramo.torch.table import selection
+from paramo.torch.table.initial import meta
+from paramo.torch.table.initial.built import released
 from paramo.torch.table.rows import Rows
 
 _HINT = "build the model as the trainer does"

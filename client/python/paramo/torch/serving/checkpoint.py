@@ -17,12 +17,13 @@ from paramo.torch.model.manifest import Entry
 from paramo.torch.model.parts import Parts
 from paramo.torch.model.store import VALUE, ModelStore
 from paramo.torch.serving.source import refusal
-from paramo.torch.table import checkpoint_files, selection
-from paramo.torch.table.checkpoint import ENTRIES, inline_rows
+from paramo.torch.table import selection
+from paramo.torch.table.checkpoints import checkpoint_files
+from paramo.torch.table.checkpoints.checkpoint import ENTRIES, inline_rows
+from paramo.torch.table.checkpoints.saved_table import SavedTable
 from paramo.torch.table.rows import Rows
-from paramo.torch.table.saved_table import SavedTable
+from paramo.torch.table.rules.translate import array, key_array
 from paramo.torch.table.target import decode_initializer
-from paramo.torch.table.translate import array, key_array
 
 MODEL = "checkpoint"
 _WRAPPERS = {private.COMPILED, private.RECOMPUTED}

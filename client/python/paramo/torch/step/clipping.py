@@ -18,8 +18,8 @@ from torch.optim import Optimizer
 from paramo.errors import InvalidArgument
 from paramo.torch import callers, private
 from paramo.torch.messages import invalid
-from paramo.torch.table import gradient
-from paramo.torch.table.gradient import RowGradient
+from paramo.torch.table.gradients import gradient
+from paramo.torch.table.gradients.gradient import RowGradient
 from paramo.torch.table.rows import by_handle
 from paramo.torch.tensor import foreach
 

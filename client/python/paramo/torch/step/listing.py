@@ -13,9 +13,9 @@ from typing import Any
 from torch.optim import Optimizer
 
 from paramo.torch.step.push_plan import PushPlan
-from paramo.torch.table import combined
 from paramo.torch.table.rows import Rows, by_handle
-from paramo.torch.table.translate import Group
+from paramo.torch.table.rules import combined
+from paramo.torch.table.rules.translate import Group
 
 # The attributes of a table that binding sets, or that a `PushPlan` depends on.
 _BINDING = operator.attrgetter(

@@ -15,10 +15,10 @@ from paramo.torch import assumptions, callers, foreign, private
 from paramo.torch.registry import registry
 from paramo.torch.step import ddp_outputs
 from paramo.torch.step.reads import reads
-from paramo.torch.table import checkpoint, planners, unsaved
-from paramo.torch.table.model_load import ModelLoad
+from paramo.torch.table.checkpoints import checkpoint, planners, unsaved
+from paramo.torch.table.checkpoints.model_load import ModelLoad
+from paramo.torch.table.checkpoints.templates import ORDER_HINT
 from paramo.torch.table.rows import Rows
-from paramo.torch.table.templates import ORDER_HINT
 from paramo.torch.table.weight import TableWeight
 from paramo.torch.tensor import data_setter, raw_access
 from paramo.torch.tensor.resizable import Resizable

@@ -13,9 +13,10 @@ from paramo.errors import InvalidArgument
 from paramo.torch import callers
 from paramo.torch.messages import RESET_MOMENTS, invalid, warn
 from paramo.torch.step.pipeline import Pipeline
-from paramo.torch.table import templates, translate
-from paramo.torch.table import moments as table_moments
+from paramo.torch.table.checkpoints import moments as table_moments
+from paramo.torch.table.checkpoints import templates
 from paramo.torch.table.rows import by_handle
+from paramo.torch.table.rules import translate
 from paramo.torch.team import team_of
 
 _IS_EMPTY = "optimizer.state is empty, because the servers have the moments"

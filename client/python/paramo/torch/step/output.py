@@ -19,7 +19,7 @@ from paramo.torch.batch.call import Call, refuse_batched
 from paramo.torch.batch.table_batch import Summed
 from paramo.torch.step.sample_weights import SampleWeights, stand_in
 from paramo.torch.step.table_set import check_driven, merge_twins_after_pass
-from paramo.torch.table import accumulate
+from paramo.torch.table.gradients import accumulate
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import transfer
 

@@ -17,8 +17,8 @@ from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.reads import reads
 from paramo.torch.step.steps import Steps
 from paramo.torch.step.table_set import TableSet, hiding_tables
-from paramo.torch.table import gradient
-from paramo.torch.table.gradient import Sparse
+from paramo.torch.table.gradients import gradient
+from paramo.torch.table.gradients.gradient import Sparse
 from paramo.torch.table.rows import Rows
 
 # A worker's row gradients by table, and the batches that they come from.

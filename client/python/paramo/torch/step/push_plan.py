@@ -15,13 +15,14 @@ from torch.optim import Optimizer
 from paramo.internal import Link
 from paramo.table import Table
 from paramo.torch.messages import warn
-from paramo.torch.table import decay, gradient, translate
-from paramo.torch.table.accumulate import Sparse
-from paramo.torch.table.group_gradient import GroupGradient
+from paramo.torch.table.gradients import gradient
+from paramo.torch.table.gradients.accumulate import Sparse
+from paramo.torch.table.gradients.group_gradient import GroupGradient
+from paramo.torch.table.gradients.twins import Twins
 from paramo.torch.table.rows import Rows
-from paramo.torch.table.sparse_adam import StepCount
-from paramo.torch.table.translate import Group, array, key_array
-from paramo.torch.table.twins import Twins
+from paramo.torch.table.rules import decay, translate
+from paramo.torch.table.rules.sparse_adam import StepCount
+from paramo.torch.table.rules.translate import Group, array, key_array
 from paramo.torch.tensor.download import Download
 
 

@@ -17,12 +17,15 @@ from paramo.torch.messages import invalid, needs_distribute
 from paramo.torch.registry import registry
 from paramo.torch.step.listing import Binding, Listing
 from paramo.torch.step.push_plan import PushPlan
-from paramo.torch.table import binding, combined, moments, translate, twins
-from paramo.torch.table.gradient import RowGradient
+from paramo.torch.table import binding
+from paramo.torch.table.checkpoints import moments
+from paramo.torch.table.gradients import twins
+from paramo.torch.table.gradients.gradient import RowGradient
 from paramo.torch.table.role import Role
 from paramo.torch.table.rows import Rows, all_rows, by_handle
+from paramo.torch.table.rules import combined, translate
+from paramo.torch.table.rules.translate import Group
 from paramo.torch.table.spec import Winner
-from paramo.torch.table.translate import Group
 from paramo.torch.table.weight import TableWeight
 
 

@@ -15,12 +15,12 @@ from paramo.internal import Link
 from paramo.table import Table
 from paramo.table_batch import have_rows
 from paramo.torch.messages import invalid
-from paramo.torch.table import upload
+from paramo.torch.table.initial import upload
 from paramo.torch.table.marks import Marks
 from paramo.torch.table.rows import Rows, are_unused
+from paramo.torch.table.rules.translate import Group
 from paramo.torch.table.spec import Winner
 from paramo.torch.table.target import check_options
-from paramo.torch.table.translate import Group
 from paramo.torch.team import team_of
 
 _IMPORT_POLL_SECONDS = 0.5

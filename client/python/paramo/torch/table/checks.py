@@ -9,8 +9,8 @@ from torch import Tensor
 from paramo.rules import Rule
 from paramo.torch import private
 from paramo.torch.messages import RESET_MOMENTS, invalid, warn
-from paramo.torch.table import translate
-from paramo.torch.table.saved_rows import SavedRows
+from paramo.torch.table.checkpoints.saved_rows import SavedRows
+from paramo.torch.table.rules import translate
 
 
 class RowChecks:

@@ -13,7 +13,7 @@ from torch import Tensor
 from paramo import _core
 from paramo.arrays import Rows as RowArray
 from paramo.table import Table
-from paramo.torch.table.translate import key_array
+from paramo.torch.table.rules.translate import key_array
 
 # The check pulls a row from each shard. Pulling fewer bytes, or fewer rows for
 # each shard, costs about as much.

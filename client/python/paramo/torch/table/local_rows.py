@@ -6,10 +6,10 @@ import torch
 from torch import Tensor
 
 from paramo.table import Table
-from paramo.torch.table.accumulate import Sparse
-from paramo.torch.table.row_files import RowFiles
-from paramo.torch.table.saved_table import PendingRows
-from paramo.torch.table.translate import key_array
+from paramo.torch.table.checkpoints.saved_table import PendingRows
+from paramo.torch.table.gradients.accumulate import Sparse
+from paramo.torch.table.initial.row_files import RowFiles
+from paramo.torch.table.rules.translate import key_array
 
 
 class LocalRows:

@@ -17,7 +17,7 @@ from paramo.internal import Link
 from paramo.table import Table
 from paramo.torch.messages import warn
 from paramo.torch.names import find_table
-from paramo.torch.table import model_load
+from paramo.torch.table.checkpoints import model_load
 
 LOAD_SEED = 1
 MOMENTS_SEED = 2

@@ -16,7 +16,7 @@ from torch import Tensor
 from paramo import _core
 from paramo.row_state import RowBatch, State
 from paramo.table import Table
-from paramo.torch.table.translate import key_array
+from paramo.torch.table.rules.translate import key_array
 
 _GROUPS = 16  # of loaded rows, whose times are a second apart
 

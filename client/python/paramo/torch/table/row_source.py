@@ -15,8 +15,8 @@ from paramo.internal import Link
 from paramo.torch import callers
 from paramo.torch.messages import invalid, needs_distribute
 from paramo.torch.table.checks import RowChecks
-from paramo.torch.table.distribution import drawn_by
-from paramo.torch.table.gradient import RowGradient
+from paramo.torch.table.gradients.gradient import RowGradient
+from paramo.torch.table.initial.distribution import drawn_by
 from paramo.torch.table.role import Role
 from paramo.torch.table.spec import TableSpec
 from paramo.torch.table.weight import (

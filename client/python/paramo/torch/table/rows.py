@@ -20,21 +20,27 @@ from paramo.rules import Initializer, Rule
 from paramo.table import Table
 from paramo.table_batch import Edits, have_rows
 from paramo.torch.messages import invalid, table_replaced, warn, warn_resumed
-from paramo.torch.table import stored_rows, translate, upload
+from paramo.torch.table import stored_rows
+from paramo.torch.table.checkpoints.saved_table import (
+    Part,
+    PendingRows,
+    SavedTable,
+)
 from paramo.torch.table.checks import RowChecks
-from paramo.torch.table.gradient import RowGradient, Sparse
+from paramo.torch.table.gradients.gradient import RowGradient, Sparse
+from paramo.torch.table.gradients.pusher import Pusher
+from paramo.torch.table.initial import upload
+from paramo.torch.table.initial.reset import TableReset, admit_reset
 from paramo.torch.table.kept_rows import KeptRows
 from paramo.torch.table.local_rows import LocalRows
 from paramo.torch.table.marks import Marks, WriteCheck, mark_uploads
-from paramo.torch.table.pusher import Pusher
-from paramo.torch.table.reset import TableReset, admit_reset
 from paramo.torch.table.role import OWN_TABLE, Origin, Role
 from paramo.torch.table.row_source import TableRows
-from paramo.torch.table.saved_table import Part, PendingRows, SavedTable
-from paramo.torch.table.sparse_adam import StepCount
+from paramo.torch.table.rules import translate
+from paramo.torch.table.rules.sparse_adam import StepCount
+from paramo.torch.table.rules.translate import Group, array, key_array
 from paramo.torch.table.spec import TableSpec, Winner
 from paramo.torch.table.target import Target, check_options, initializer_of
-from paramo.torch.table.translate import Group, array, key_array
 from paramo.torch.table.weight_writes import Result, WeightWrites
 from paramo.torch.team import team_of
 from paramo.torch.tensor.virtual import Virtual

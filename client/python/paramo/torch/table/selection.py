@@ -12,8 +12,8 @@ from torch import Tensor, nn, optim
 
 from paramo.torch import private
 from paramo.torch.messages import DenseEmbeddingWarning, invalid
-from paramo.torch.table import combined, translate
-from paramo.torch.table.built import BuiltTensor, has_values, record_of
+from paramo.torch.table.initial.built import BuiltTensor, has_values, record_of
+from paramo.torch.table.rules import combined, translate
 
 # Patterns of module names as in `named_modules`, or the modules themselves.
 Tables = str | nn.Module | Iterable[str | nn.Module]

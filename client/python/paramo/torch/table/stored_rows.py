@@ -17,7 +17,7 @@ from torch import Tensor
 
 from paramo.row_state import RowBatch
 from paramo.table import Table
-from paramo.torch.table.translate import key_array
+from paramo.torch.table.rules.translate import key_array
 
 _BATCH_BYTES = 4 << 20  # of one read, which has its own deadline
 

@@ -9,7 +9,7 @@ from torch import Tensor, nn
 
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table import selection
-from paramo.torch.table.built import has_values, record_of
+from paramo.torch.table.initial.built import has_values, record_of
 from paramo.torch.table.target import ModelScale
 
 _SCALE_MAX = 1000  # initial values must fit 16-bit storage

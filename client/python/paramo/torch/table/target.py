@@ -10,6 +10,7 @@ from typing import Any
 
 from torch import Tensor
 
+from paramo.calls.table_spec import checked_limits
 from paramo.cluster import Cluster
 from paramo.errors import ResourceExhausted, SchemaMismatch
 from paramo.internal import Link
@@ -26,12 +27,11 @@ from paramo.rules import (
     Zeros,
 )
 from paramo.table import RowLimits, Table
-from paramo.calls.table_spec import checked_limits
 from paramo.table_batch import count_updates
 from paramo.torch.messages import invalid, say, warn
 from paramo.torch.names import derived_name, digest, find_table
-from paramo.torch.table import decay, translate
-from paramo.torch.table.pusher import Pusher
+from paramo.torch.table.gradients.pusher import Pusher
+from paramo.torch.table.rules import decay, translate
 from paramo.torch.table.sharing import Sharing
 from paramo.torch.table.spec import TableSpec
 

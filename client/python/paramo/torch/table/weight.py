@@ -11,7 +11,7 @@ from torch import Tensor, nn
 
 from paramo.torch import private
 from paramo.torch.messages import invalid
-from paramo.torch.table import accumulate
+from paramo.torch.table.gradients import accumulate
 from paramo.torch.tensor import second_order
 from paramo.torch.tensor.sparse_rows import SparseRows
 from paramo.torch.tensor.virtual import Source, Virtual

@@ -10,7 +10,7 @@ from torch import Tensor
 from paramo.errors import ParamoError
 from paramo.table import Table
 from paramo.torch.table.marks import WriteCheck, operator_seed
-from paramo.torch.table.translate import array, key_array
+from paramo.torch.table.rules.translate import array, key_array
 
 _MARKED_REPEATS_MAX = 4
 

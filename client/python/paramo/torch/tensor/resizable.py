@@ -12,7 +12,7 @@ class Resizable(Tensor):
 
     `torch.distributed.checkpoint` loads a tensor in place, but replaces a value
     that it stored as bytes, so this class asks to be stored as bytes. Some
-    savers first copy it into an ordinary tensor. table/templates.py handles
+    savers first copy it into an ordinary tensor. `templates.fit` handles
     those checkpoints. All other uses see an ordinary tensor.
     """
 

@@ -17,7 +17,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 
 from paramo.torch import private
 from paramo.torch.messages import invalid, warn
-from paramo.torch.table import unsaved
+from paramo.torch.table.checkpoints import unsaved
 from paramo.torch.tensor.virtual import Virtual
 
 _GET_AGAIN = (

@@ -9,7 +9,7 @@ from torch import Tensor, nn
 
 from paramo.torch import private
 from paramo.torch.messages import invalid
-from paramo.torch.table.built import BuiltTensor, record_of
+from paramo.torch.table.initial.built import BuiltTensor, record_of
 
 
 def built_tensors(model: nn.Module) -> list[BuiltTensor]:

@@ -19,7 +19,7 @@ from paramo.torch import private
 from paramo.torch.tensor.virtual import Virtual, virtuals
 
 if TYPE_CHECKING:
-    from paramo.torch.table.built_rows import BuiltRows
+    from paramo.torch.table.initial.built_rows import BuiltRows
 
 
 class BuiltTensor(Virtual):

@@ -13,10 +13,10 @@ from paramo.table import Table
 from paramo.table_batch import Edits
 from paramo.torch.messages import say
 from paramo.torch.table import marks as write_marks
+from paramo.torch.table.checkpoints.model_load import MARKS_MAX
 from paramo.torch.table.marks import Marks
-from paramo.torch.table.model_load import MARKS_MAX
+from paramo.torch.table.rules.translate import is_started
 from paramo.torch.table.spec import Winner
-from paramo.torch.table.translate import is_started
 
 if TYPE_CHECKING:
     from paramo.torch.table.rows import Rows

@@ -16,8 +16,8 @@ import torch
 from torch import Tensor
 from torch.utils.weak import WeakIdKeyDictionary
 
-from paramo.torch.table import unsaved
-from paramo.torch.table.saved_rows import SavedRows
+from paramo.torch.table.checkpoints import unsaved
+from paramo.torch.table.checkpoints.saved_rows import SavedRows
 from paramo.torch.tensor.resizable import Resizable
 
 # Those of data/position.py. A flattened state has them at the end of its keys.

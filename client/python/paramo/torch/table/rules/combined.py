@@ -12,7 +12,7 @@ from torch.optim import Optimizer
 from paramo.torch.foreign import is_instance
 from paramo.torch.messages import invalid
 from paramo.torch.private import IN_BACKWARD
-from paramo.torch.table import placeholder
+from paramo.torch.table.rules import placeholder
 
 # The iteration and the stage of each WarmupOptimizer. As an option of group 0,
 # they are saved, copied and restored together with the rate.

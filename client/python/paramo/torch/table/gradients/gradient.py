@@ -7,9 +7,9 @@ import torch
 from torch import Tensor
 
 from paramo.torch import private
-from paramo.torch.table import accumulate
-from paramo.torch.table.accumulate import Sparse as Sparse
-from paramo.torch.table.group_gradient import GroupGradient, by_group
+from paramo.torch.table.gradients import accumulate
+from paramo.torch.table.gradients.accumulate import Sparse as Sparse
+from paramo.torch.table.gradients.group_gradient import GroupGradient, by_group
 from paramo.torch.table.weight import TableSource, TableWeight
 from paramo.torch.tensor import foreach, transfer
 from paramo.torch.tensor.sparse_rows import SparseRows, check_rests

@@ -11,14 +11,14 @@ import torch
 from torch import Tensor
 
 from paramo.torch.messages import invalid
-from paramo.torch.table.built import BuiltTensor, record_of
-from paramo.torch.table.distribution import Distribution, drawn_by
-from paramo.torch.table.known_rows import KnownRows
+from paramo.torch.table.initial.built import BuiltTensor, record_of
+from paramo.torch.table.initial.distribution import Distribution, drawn_by
+from paramo.torch.table.initial.known_rows import KnownRows
 from paramo.torch.tensor import partial
 from paramo.torch.tensor.virtual import Source, aten, written
 
 if TYPE_CHECKING:
-    from paramo.torch.table.row_files import RowFiles
+    from paramo.torch.table.initial.row_files import RowFiles
 
 ALLOCATE = "pass building a larger min_bytes, so that it allocates the weight"
 

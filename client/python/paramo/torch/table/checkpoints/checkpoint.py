@@ -13,19 +13,14 @@ from paramo.rules import Constant, Zeros
 from paramo.table import RowLimits
 from paramo.torch import callers
 from paramo.torch.messages import invalid, warn
-from paramo.torch.table import (
-    loaded_rows,
-    row_ages,
-    snapshots,
-    stored_rows,
-    unsaved,
-)
+from paramo.torch.table import row_ages, stored_rows
+from paramo.torch.table.checkpoints import loaded_rows, snapshots, unsaved
+from paramo.torch.table.checkpoints.saved_table import Part, SavedTable
+from paramo.torch.table.checkpoints.templates import ORDER_HINT, mark_optional
 from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Load
 from paramo.torch.table.rows import Rows
-from paramo.torch.table.saved_table import Part, SavedTable
+from paramo.torch.table.rules.translate import array, key_array
 from paramo.torch.table.target import check_quota_takes
-from paramo.torch.table.templates import ORDER_HINT, mark_optional
-from paramo.torch.table.translate import array, key_array
 from paramo.torch.team import team_of
 
 ENTRIES = ("weight", "keys", "values", "seed", "init", "snapshot", ORDER_HINT)

@@ -22,9 +22,10 @@ from paramo.rules import FTRL, Initializer
 from paramo.table import Table
 from paramo.torch.messages import table_replaced
 from paramo.torch.names import digest
-from paramo.torch.table import loaded_rows, row_ages
+from paramo.torch.table import row_ages
+from paramo.torch.table.checkpoints import loaded_rows
 from paramo.torch.table.role import OWN_TABLE
-from paramo.torch.table.translate import key_array
+from paramo.torch.table.rules.translate import key_array
 from paramo.torch.team import team_of
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from paramo import rules
 from paramo.table import Table
 from paramo.torch.messages import invalid
 from paramo.torch.private import IN_BACKWARD
-from paramo.torch.table import decay, placeholder
-from paramo.torch.table.combined import Combined
+from paramo.torch.table.rules import decay, placeholder
+from paramo.torch.table.rules.combined import Combined
 
 Group = dict[str, Any]
 

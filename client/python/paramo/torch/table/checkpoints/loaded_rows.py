@@ -15,8 +15,8 @@ from torch import Tensor
 from paramo.internal import Link
 from paramo.table import RowLimits, Table
 from paramo.torch.messages import invalid
+from paramo.torch.table.rules.translate import INITIAL_SUM, key_array
 from paramo.torch.table.target import initializer_of
-from paramo.torch.table.translate import INITIAL_SUM, key_array
 
 if TYPE_CHECKING:
     from paramo.torch.table.rows import Rows

@@ -12,20 +12,19 @@ from torch import Tensor
 
 from paramo.table import RowLimits, Table
 from paramo.torch.messages import invalid
-from paramo.torch.table import (
+from paramo.torch.table import row_ages, stored_rows
+from paramo.torch.table.checkpoints import (
     checkpoint,
     loaded_rows,
-    row_ages,
     snapshots,
-    stored_rows,
     templates,
-    translate,
     unsaved,
 )
+from paramo.torch.table.checkpoints.saved_table import Part, SavedTable
 from paramo.torch.table.marks import MOMENTS_SEED
 from paramo.torch.table.role import OWN_TABLE
 from paramo.torch.table.rows import Rows
-from paramo.torch.table.saved_table import Part, SavedTable
+from paramo.torch.table.rules import translate
 from paramo.torch.team import team_of
 from paramo.torch.tensor.resizable import Resizable
 

@@ -11,11 +11,12 @@ from typing import Any
 
 from torch.optim import Optimizer
 
-from paramo.torch.table import accumulate, translate
-from paramo.torch.table.gradient import RowGradient
-from paramo.torch.table.group_gradient import GroupGradient
+from paramo.torch.table.gradients import accumulate
+from paramo.torch.table.gradients.gradient import RowGradient
+from paramo.torch.table.gradients.group_gradient import GroupGradient
 from paramo.torch.table.rows import Rows
-from paramo.torch.table.translate import Group
+from paramo.torch.table.rules import translate
+from paramo.torch.table.rules.translate import Group
 
 
 class Twins:

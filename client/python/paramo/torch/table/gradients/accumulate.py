@@ -9,7 +9,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from paramo.torch.table.group_gradient import GroupGradient, by_group
+from paramo.torch.table.gradients.group_gradient import GroupGradient, by_group
 from paramo.torch.tensor import foreach, transfer
 from paramo.torch.tensor.sparse_rows import MemberRows, SparseRows, check_rests
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 import re
 import secrets
 
-
 from paramo.torch.names import digest, table_name
+from paramo.torch.table.checkpoints.saved_table import Part, SavedTable
 from paramo.torch.table.rows import Rows
-from paramo.torch.table.saved_table import Part, SavedTable
 
 _MODEL_CHARACTERS_MAX = 80  # leaves room for the step and the token
 

@@ -9,8 +9,8 @@ import sys
 from typing import Any
 
 from paramo.torch import assumptions
-from paramo.torch.table import templates
-from paramo.torch.table.saved_rows import SavedRows
+from paramo.torch.table.checkpoints import templates
+from paramo.torch.table.checkpoints.saved_rows import SavedRows
 from paramo.torch.tensor.patching import once
 
 

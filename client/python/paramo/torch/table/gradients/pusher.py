@@ -7,9 +7,9 @@ from torch.optim import Optimizer
 from paramo.rules import Rule, UncorrectedAdam
 from paramo.table import Table
 from paramo.torch.messages import invalid
-from paramo.torch.table import decay, translate
-from paramo.torch.table.sparse_adam import StepCount
-from paramo.torch.table.translate import Group
+from paramo.torch.table.rules import decay, translate
+from paramo.torch.table.rules.sparse_adam import StepCount
+from paramo.torch.table.rules.translate import Group
 
 
 class Pusher:

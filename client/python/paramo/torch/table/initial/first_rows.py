@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from paramo.rules import Initializer
 from paramo.table import Table
 from paramo.torch.messages import invalid, say, warn
-from paramo.torch.table.built_rows import ALLOCATE, BuiltRows
+from paramo.torch.table.initial.built_rows import ALLOCATE, BuiltRows
 from paramo.torch.table.target import initializer_of
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from torch import Tensor, nn
 from paramo.internal import Link
 from paramo.torch import callers
 from paramo.torch.registry import registry
-from paramo.torch.table.state_check import check_state
+from paramo.torch.table.checkpoints.state_check import check_state
 
 MARKS_MAX = 256  # held at one time, because each mark counts as a table
 

@@ -16,7 +16,7 @@ from torch import Tensor
 
 from paramo.errors import NotFound
 from paramo.torch.messages import invalid
-from paramo.torch.table import templates
+from paramo.torch.table.checkpoints import templates
 
 _SUFFIXES = ".pt", ".pth", ".bin", ".ckpt", ".safetensors"
 _UNREADABLE = (

@@ -1,0 +1,1 @@
+"""Saves and loads of a table's rows and moments."""

@@ -1,0 +1,1 @@
+"""The gradients of tables, from a backward pass to a push."""

@@ -1,0 +1,1 @@
+"""The rows that a table starts from, and their upload."""

@@ -1,0 +1,1 @@
+"""The servers' rules for PyTorch's optimizers."""
