@@ -103,8 +103,8 @@ def test_a_file_without_tables_replaces_only_an_older_save(start, own, name):
 def test_a_file_replaces_the_tables_only_after_a_reset(start, own, name):
     train(*(worker := start(True, checkpoint_steps=4)), 0, 6)
     die(worker[1])
-    with pytest.warns(DifferenceWarning, match="are at step 6.*reset_run"):
-        die(from_file(5, own, name=name)[1])
+    with pytest.raises(paramo.FailedPrecondition, match="are at step 6"):
+        finish(from_file(5, own, name=name), True, 5)
     reset_run(name, own)
     finish(from_file(5, own, name=name), True, 5)
 
@@ -137,15 +137,17 @@ def test_a_newer_file_cannot_replace_tables_in_training(address, name):
     in_threads(address, 2, work)
 
 
-def test_another_lease_keeps_the_warning_about_later_tables(start, own, name):
+def test_another_lease_keeps_the_refusal_of_later_tables(start, own, name):
     train(*(worker := start(True, checkpoint_steps=2)), 0, 3)
     with pytest.raises(paramo.FailedPrecondition, match="live workers"):
         continue_run(name, own)
     die(worker[1])
-    with pytest.warns(
-        DifferenceWarning, match="step 2, but the tables are at step 3"
-    ):
-        start(True, lease=50)[1].close()
+    problem = "step 2, but the tables are at step 3"
+    for _ in range(2):  # the first start's save does not hide the difference
+        with pytest.raises(paramo.FailedPrecondition, match=problem):
+            start(True, lease=50)[1].close()
+    with pytest.warns(DifferenceWarning, match=problem):
+        start(True, lease=50, keep_tables=True)[1].close()
 
 
 @both

@@ -776,18 +776,22 @@ def test_a_snapshot_resumes_and_serves_the_hybrid(
     assert_matches([resumed[0][1], resumed[1][1]], final)
 
 
-def test_a_hybrid_restart_warns_that_the_tables_are_ahead(address, name):
+def test_a_hybrid_restart_refuses_tables_that_are_ahead(address, name):
     with paramo.connect(address) as cluster:
         options = {"name": name, "checkpoint_steps": 2}
         optimizer, scheduler = wrap(model := Net(), cluster, True, **options)
         train(model, optimizer, scheduler, 0, 4)
         die(optimizer)
-        with pytest.warns(DifferenceWarning) as caught:
-            options["existing"] = "resume"
-            optimizer, _ = wrap(Net(), cluster, True, **options)
-        optimizer.close()
-        assert optimizer.steps == 2
-        assert "the tables are at step" in str(caught[0].message)
+        options["existing"] = "resume"
+        problem = "resume at step 2, but the tables are at step 4"
+        optimizer, scheduler = wrap(model := Net(), cluster, True, **options)
+        with pytest.raises(paramo.FailedPrecondition, match=problem), optimizer:
+            train(model, optimizer, scheduler, 0, 5)
+        options["keep_tables"] = True
+        optimizer, scheduler = wrap(model := Net(), cluster, True, **options)
+        with pytest.warns(DifferenceWarning, match=problem), optimizer:
+            assert optimizer.steps == 2
+            train(model, optimizer, scheduler, 0, 3)
         with pytest.raises(paramo.InvalidArgument, match='dense="allreduce"'):
             paramo.torch.distribute(
                 model := Net(),

@@ -133,6 +133,18 @@ def test_overlapping_pins_keep_their_versions(store, follow):
     assert len(graphs) == 1
 
 
+def test_generate_keeps_one_version(store, follow):
+    class Writer(Net):
+        def generate(self):
+            first = self(IDS)
+            move(2)
+            return first, self(IDS)
+
+    _, move = follow(model := Writer())
+    assert_close(model.generate(), (store[1][1][0],) * 2)
+    assert_close(model(IDS), store[1][2][0])
+
+
 def test_copies_during_a_switch_have_the_callers_version(store, follow):
     expected, model = store[1], Net()
     attached, move = follow(model)

@@ -45,7 +45,6 @@ SETTINGS = [
 ]
 # The machine checks the results that these warn about.
 EXPECTED_WARNINGS = pytest.mark.filterwarnings(
-    "ignore:.*may have other steps, of which",
     "ignore:.*so it keeps the program's values",
     "ignore:running statistics differ between workers",
     "ignore:run .* took no step, so it stays unfinished",

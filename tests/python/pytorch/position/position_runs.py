@@ -14,7 +14,6 @@ from paramo.torch.open_runs import Reason
 MARKS = [
     pytest.mark.leases_expire,
     pytest.mark.filterwarnings(
-        "ignore:.*may have other steps, of which",
         "ignore:'set_vital' is deprecated",  # in torchdata
     ),
 ]

@@ -15,6 +15,7 @@ from pytorch.fixtures.placed_model import (  # noqa: E402
     BATCHES,
     PLACEMENTS,
     Trainer,
+    assert_weights,
     finished,
     released,
     shared,
@@ -109,16 +110,21 @@ def test_a_restored_run_counts_the_steps_since_its_last_save(
         assert optimizer.steps == 5
 
 
-@pytest.mark.parametrize("placement", ["servers"])
-def test_a_new_run_names_the_run_that_it_abandons(start, capsys):
+@released
+def test_a_new_run_ends_an_unfinished_one_only_with_consent(start, tmp_path):
     finished(start("monday"), BATCHES[:1])
-    with pytest.raises(ZeroDivisionError):
-        with (run := start("tuesday")).optimizer:
-            run.train(BATCHES[1:2])
-            raise ZeroDivisionError
-    assert "did not finish" not in capsys.readouterr().err
-    finished(start("wednesday"), BATCHES[2:3])
-    assert "run 'tuesday' did not finish" in capsys.readouterr().err
+    for step in 1, 2:  # a refused start leaves the run intact
+        with pytest.raises(ZeroDivisionError):
+            with (run := start("tuesday")).optimizer as optimizer:
+                assert optimizer.steps == step
+                run.train([BATCHES[step]]).optimizer.publish(tmp_path).result()
+                raise ZeroDivisionError
+        with pytest.raises(
+            paramo.FailedPrecondition, match="(?s)'tuesday'.*abandon=True"
+        ):
+            start("wednesday")
+    run = finished(start("wednesday", abandon=True), BATCHES[3:4])
+    assert_weights(run.model, BATCHES[:4])
 
 
 def test_slips_in_the_names_of_tables_and_models_are_reported(

@@ -72,7 +72,7 @@ def test_each_day_trains_its_own_data_and_resets_only_once(
     # Later it continues, even after another label has failed to start.
     if placement != "toy":
         with pytest.raises(paramo.ParamoError, match="out.weight|out.bias"):
-            start("thursday", width=5)
+            start("thursday", width=5, abandon=True)
     with (run := start("wednesday", "reset", seed=4)).optimizer:
         assert epoch_of(run) == list(range(8, 24))
         run.assert_has(BATCHES, seed=3)
@@ -90,7 +90,7 @@ def test_an_unfinished_run_continues_until_it_is_replaced(start, address):
 
     # A run without steps stays unfinished.
     with pytest.warns(remote.DifferenceWarning, match="run_steps"):
-        finished(start("tuesday"), [])
+        finished(start("tuesday", abandon=True), [])
     assert finished(start("tuesday"), BATCHES[4:]).optimizer.run_steps == 2
 
     with pytest.raises(paramo.FailedPrecondition, match="'tuesday' has since"):
@@ -115,7 +115,8 @@ def test_a_start_recovers_from_a_job_that_a_failed_start_has_advanced(
             BATCHES[:1],
         )
 
-    heartbeat.RunHeartbeat(ModelStore(client, name), "a").claim(lambda: None)
+    alive = heartbeat.RunHeartbeat(ModelStore(client, name), "a")
+    alive.claim(check=lambda: None, prepare=lambda: None)
     run_workers(address, 2, advance)
     with pytest.raises(paramo.FailedPrecondition, match="died during the"):
         work(client, 0)

@@ -119,6 +119,7 @@ def test_a_job_with_a_new_label_continues_its_own_scheduler(
                 cluster,
                 dense="external",
                 existing="resume",
+                abandon=True,
                 **options,
             )
 
@@ -182,15 +183,21 @@ def test_the_notice_names_the_origin_of_a_distributed_checkpoint(
     assert f"weights: from a checkpoint {origin}" in capsys.readouterr().err
 
 
-def test_a_load_that_discards_a_finished_run_warns(start):
+def test_a_load_that_discards_a_finished_run_needs_consent(start):
     with start("external", "monday") as run:
         monday = run.train(0).save()
     with start("external", "tuesday") as run:
         run.load(monday).train(1)
     with start("external", "wednesday") as run:
-        with pytest.warns(match=r"discards .* run\(s\) 'tuesday'"):
+        with pytest.raises(
+            paramo.FailedPrecondition, match=r"discard .* run\(s\) 'tuesday'"
+        ):
             run.load(monday)
-        run.train(2).assert_equals(plain_after(0, 2))
+    with start("external", "wednesday", abandon=True) as run:
+        wednesday = run.load(monday).train(2).save()
+        run.assert_equals(plain_after(0, 2))
+    with start("external", "tuesday") as run:  # it is no longer finished
+        run.load(wednesday).train(1).assert_equals(plain_after(0, 2, 1))
 
 
 def test_a_load_before_a_reset_is_announced(cluster, name, capsys):

@@ -9,7 +9,8 @@ pytest.importorskip("torch")
 from paramo.torch.model.store import Phase  # noqa: E402
 from paramo.torch.run import facts, notice  # noqa: E402
 from paramo.torch.run.facts import Kind, Occasion, Saved  # noqa: E402
-from paramo.torch.run.plan import Action, Source, Stay, decide  # noqa: E402
+from paramo.torch.run.plan import Source, Stay, decide  # noqa: E402
+from paramo.torch.run.start_table import Action, choose  # noqa: E402
 
 LETTERS = {Source.CLUSTER: "C", Source.EARLY: "F", Source.CHECKPOINT: "F"}
 CASES = [x for x in start_cases.all_cases() if not start_cases.refusal(x)]
@@ -104,7 +105,22 @@ def test_a_reset_of_killed_workers_is_refused(placement):
     known = at_start(case)._replace(is_rerun=False)
     survey = known.survey._replace(is_under_way=placement == "job")
     plan = decide(known._replace(survey=survey))
-    assert plan.action is Action.REFUSE and "run=" in plan.refusal().hint
+    assert plan.action is Action.REFUSE and "run=" in choose(plan.facts).remedy
+
+
+@pytest.mark.parametrize("existing", start_cases.FACTS["existing"])
+def test_the_label_decides_before_the_stored_model(existing):
+    case = CASES[0]._replace(stored="unfinished", existing=existing)
+    known = at_start(case._replace(label="new"))._replace(last_run="last")
+    assert choose(known._replace(occasion=Occasion.FINISHED)) is Action.EXIT
+    replaced = known._replace(occasion=Occasion.REPLACED)
+    assert "'last' has since" in choose(replaced).error(replaced).message
+    known = known._replace(is_last_open=True)
+    if existing in ("resume", "adapt"):
+        assert "abandon=True" in choose(known).remedy
+        assert choose(known._replace(abandons=True)) is Action.RESUME
+    else:
+        assert choose(known) == choose(known._replace(is_last_open=False))
 
 
 def test_only_a_restart_continues_a_trained_model_unasked():

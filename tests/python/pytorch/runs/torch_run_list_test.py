@@ -7,6 +7,7 @@ pytest.importorskip("torch")
 from paramo.torch.model import runs  # noqa: E402
 from paramo.torch.model.manifest import Manifest  # noqa: E402
 from paramo.torch.model.store import RUNS, ModelStore  # noqa: E402
+from paramo.torch.run.facts import Early, Facts, Kind  # noqa: E402
 from paramo.torch.run.label import FIRST, Label, RunFinished  # noqa: E402
 
 
@@ -44,7 +45,8 @@ def test_the_last_thousand_runs_are_listed_in_order(cluster, name, store):
 
 def test_an_earlier_label_is_not_trained_again(cluster, store):
     def check(label):
-        Label(label, store, FIRST, heartbeat=None).check_open()
+        facts = Facts(store.name, label, None, Kind.SERVERS, 0, 0, Early())
+        Label(facts, store, FIRST, heartbeat=None).check_open()
 
     with pytest.raises(RunFinished):
         check("day 40")

@@ -181,8 +181,8 @@ def test_a_group_resumes_an_iterable_that_makes_its_own_batches(start):
 
 @released
 def test_a_loop_that_reads_ahead_of_batches_is_refused(start):
-    with (run := start("monday")).optimizer as optimizer:
-        batches = optimizer.batches(remote.Sampler(12, 4))
-        with pytest.raises(paramo.InvalidArgument, match="reads ahead"):
+    with pytest.raises(paramo.InvalidArgument, match="reads ahead"):
+        with (run := start("monday")).optimizer as optimizer:
+            batches = optimizer.batches(remote.Sampler(12, 4))
             pairs = itertools.pairwise(itertools.chain(batches, [None]))
             run.train(ids for ids, _ in pairs)

@@ -124,6 +124,25 @@ def test_each_epoch_of_lightning_gets_all_batches(compare, kind, capsys):
     assert "paramo" not in capsys.readouterr().err
 
 
+@pytest.mark.filterwarnings(
+    "ignore:::pytorch_lightning",
+    "ignore::FutureWarning",
+    "ignore:optimizer.state is empty",
+)
+def test_lightning_may_not_read_ahead_of_batches(cluster, name):
+    class Unsized:
+        def __iter__(self):
+            return run.batches(DataLoader(IDS, 8))
+
+    model = nn.Sequential(nn.Embedding(len(IDS), 4), nn.Linear(4, 1))
+    plain = torch.optim.SGD(model.parameters(), 0.1)
+    trainer = lightning.Trainer(accelerator="cpu", max_epochs=1, barebones=True)
+    with pytest.raises(paramo.InvalidArgument, match="a __len__"):
+        with remote.distribute(model, plain, cluster, name=name) as run:
+            trainer.fit(Module(model, run), Unsized())
+    assert run.steps == 0
+
+
 @placements
 @pytest.mark.filterwarnings("ignore:pass the GradScaler")
 def test_accelerate_learns_that_a_step_has_overflowed(compare):

@@ -52,7 +52,8 @@ class GroupPace(Pace):
         keeper: Keeper = GroupKeeper(member, size, rank, self._catch_up)
         if self._job:
             peers = self._tally, self._catch_up
-            keeper = StoredKeeper(state.pipeline, model, *peers, rank)
+            own = member.group.rank if rank is None else rank
+            keeper = StoredKeeper(state.pipeline, model, *peers, own)
         super().__init__(state.pipeline, state.progress, keeper)
         self.counted = CountedLoader(state.progress, size, rank)
         self._size = size
@@ -97,6 +98,7 @@ class GroupPace(Pace):
             return self._count(loop, epoch)
         if is_loader and self._member.is_late and not self._checks.steps:
             self.counted.check_share(loop.loader, epoch)
+        self.counted.hand_over(loop, self._member.is_late)
         if self._job and stored:
             self._job.session = stored.session
         return super().begin(loop, epoch)

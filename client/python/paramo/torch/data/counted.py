@@ -9,6 +9,7 @@ from typing import Any
 
 from paramo.torch.data import loader as loaders
 from paramo.torch.data.ledger import Keeper
+from paramo.torch.data.loader import LoaderSource
 from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Epoch, Pace
 from paramo.torch.data.position import Position
@@ -55,7 +56,7 @@ class CountedLoader:
             has_begun = ledger.cursor or any(x.offset for x in ledger.lanes)
             has_changed = ledger.epoch == progress.epoch and has_begun
         else:
-            is_loader = isinstance(loop.source, loaders.LoaderSource)
+            is_loader = isinstance(loop.source, LoaderSource)
             has_changed = progress.batch and not is_loader
         if has_changed:
             warn(
@@ -86,6 +87,13 @@ class CountedLoader:
                 yield item
                 if not self.unstepped:
                     pace.between_steps(False)
+
+    def hand_over(self, loop: Loop, is_late: bool) -> None:
+        """Gives the count to a loader that has a lane, if the count fits it."""
+        if self._progress.batch and isinstance(loop.source, LoaderSource):
+            self._check_size(loaders.batch_size_of(loop.loader))
+            self._check_length(loaders.length_of(loop.loader), is_late)
+            loop.source.first = self._progress.batch
 
     def after_step(self, counts: bool) -> None:
         if counts and self.unstepped:

@@ -40,7 +40,6 @@ class FirstPass:
         # A pass with persistent processes draws no seed before the sampler's.
         self._reuses_workers = getattr(loader, "_iterator", None) is not None
         self._checks: list[set[int]] = []
-        self._remedy = "pass a new loader object, which starts at its beginning"
 
     def record(self, batches: Iterator[Any]) -> Iterator[Any]:
         for batch in batches:
@@ -61,10 +60,6 @@ class FirstPass:
         data = zlib.decompress(base64.b64decode(saved))
         self._states, self._reuses_workers, checks = decode(data)
         self._checks = list(map(set, checks))
-        self._remedy = (
-            "give each worker its earlier data and $RANK. To begin the data "
-            "anew, pass a new run= and abandon=True"
-        )
 
     def repeat(self, loader: Any, count: int) -> Seek:
         """Skips `count` batches of another pass.
@@ -109,7 +104,9 @@ class FirstPass:
             raise invalid(
                 "the loader has other batches than when its epoch began, so "
                 "it cannot continue without skipping examples",
-                f"{self._remedy}. A paramo.torch.Sampler keeps its order",
+                "give each worker its earlier data and $RANK, or use a "
+                "paramo.torch.Sampler. To begin the data anew, pass a new "
+                "loader object, or in a restart a new run= and abandon=True",
             )
 
     def _read_states(self) -> States:

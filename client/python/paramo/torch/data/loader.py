@@ -11,7 +11,10 @@ from torch.utils.data import (
     DataLoader,
     DistributedSampler,
     IterableDataset,
+    RandomSampler,
     SequentialSampler,
+    SubsetRandomSampler,
+    WeightedRandomSampler,
 )
 
 from paramo.torch.data.ledger import Lane, Ledger
@@ -100,30 +103,35 @@ def warn_of_workers(epoch: int, before: int, now: int) -> None:
     )
 
 
-def _warn_of_lost_order() -> None:
-    warn(
-        "a loader that shuffles continues an epoch whose order was not saved. "
-        "Unless the program seeds it before each epoch, examples are skipped "
-        "and repeated. A paramo.torch.Sampler keeps its order"
-    )
+def _warn_if_shuffled(loader: Any, is_restored: bool) -> None:
+    """Called before a loader skips batches in an order that was not saved."""
+    sampler = index_sampler_of(loader)
+    # That of torchdata is no subclass, and has its order in the loader's state.
+    is_lost = type(sampler).__name__ == "RandomSampler" and not is_restored
+    if is_lost or isinstance(
+        sampler, RandomSampler | SubsetRandomSampler | WeightedRandomSampler
+    ):
+        warn(
+            "a loader that shuffles continues an epoch whose order was not "
+            "saved. Unless the program seeds it before each epoch, examples "
+            "are skipped and repeated. A paramo.torch.Sampler keeps its order"
+        )
 
 
 class LoaderSource:
     """A lane is the loader of one rank, and its offset counts batches.
 
-    Args:
-        first: the batches of this epoch that a stored run has only counted.
-
     Attributes:
+        first: the batches of this epoch that a stored run has only counted.
         absent: the ranks whose loaders alone keep the epoch from ending, and
             have no worker.
         skips_absent: the epoch may end without those loaders.
     """
 
-    def __init__(self, loader: Any, reading: Reading, first: int = 0) -> None:
+    def __init__(self, loader: Any, reading: Reading) -> None:
         self._loader = loader
         self._reading = reading
-        self._first = first
+        self.first = 0
         self._pass = LoaderPass(loader, has_state(loader), Point(), 0)
         self._opening: list[Any] | None = None  # the point after batch 1
         self._seek: Seek | None = None
@@ -263,11 +271,8 @@ class LoaderSource:
         self._pass = LoaderPass(loader, last.has_state, point, held.read)
         self._pass.start += start
         count = held.read - self._pass.start
-        # That of torchdata is no subclass, and keeps its order in the state.
-        is_random = type(index_sampler_of(loader)).__name__ == "RandomSampler"
-        is_kept = is_known or point.checks or self._pass.is_restored
-        if is_begun and (is_random or self._may_shuffle) and not is_kept:
-            _warn_of_lost_order()
+        if is_begun and not (point.checks or is_known):
+            _warn_if_shuffled(loader, self._pass.is_restored)
         if last.has_state:
             self._seek = Seek(self._pass, count)
         else:
@@ -292,7 +297,7 @@ class LoaderSource:
         if (found := by_index.get(index)) is None:
             found = ledger.add([index, roster.size], None)
             found.epoch = turn.epoch
-            found.offset = self._first
+            found.offset = self.first
         if found.epoch > turn.epoch:  # it has ended this epoch
             self._check_loader(found, turn.epoch)
         found.give(roster.me)

@@ -23,10 +23,7 @@ class Loop:
     tap: sees the loop's items as they are read.
     """
 
-    def __init__(
-        self, loader: Any, accumulate: int | None, first: int = 0
-    ) -> None:
-        """`first` is as for `LoaderSource`."""
+    def __init__(self, loader: Any, accumulate: int | None) -> None:
         if accumulate is not None:
             check_count("accumulate", accumulate)
         self._wrapped = loader
@@ -44,7 +41,7 @@ class Loop:
             self.source = DatasetSource(self.loader, sampler)
         else:
             self.reading = Reading(self.loader, index_sampler_of(self.loader))
-            self.source = LoaderSource(self.loader, self.reading, first)
+            self.source = LoaderSource(self.loader, self.reading)
             self._counter = ExampleCounter(self.loader)
 
     def note_examples(self, examples: int) -> None:

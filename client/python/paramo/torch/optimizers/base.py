@@ -113,9 +113,8 @@ class RunOptimizer(torch.optim.Optimizer):
         starts another loader at its beginning.
 
         With dense layers on the workers, a worker without batches waits for the
-        others and takes their state. There, a loader without a `Sampler` or a
-        `state_dict` is only counted: a worker that joins skips as many batches
-        as the others have trained in this epoch.
+        others and takes their state. An epoch does not end without the rest of
+        a lost worker's own loader, so the others wait for its replacement.
 
         Args:
             loader: a DataLoader whose `batch_sampler` is a `Sampler`, or a
@@ -127,7 +126,8 @@ class RunOptimizer(torch.optim.Optimizer):
         Raises:
             InvalidArgument: the data set has changed in the middle of an epoch,
                 or the job's policy drops steps.
-            FailedPrecondition: 20 loops in a row have not advanced the epoch.
+            FailedPrecondition: 20 loops in a row have not advanced the epoch,
+                or no replacement has come within `timeout` seconds.
         """
         return self._paramo_run.batches.run(loader, accumulate)
 

@@ -110,7 +110,7 @@ class Batches:
         if callers.framework_trains():
             self._end_own_loader()
             following = functools.partial(Loop, loader, accumulate)
-        loop = Loop(loader, accumulate, self._progress.batch)
+        loop = Loop(loader, accumulate)
         self.pace.check()
         if not self.has_looped:
             self._check_data(loop)
@@ -156,9 +156,9 @@ class Batches:
                     self._unfinished = begun
                     self._state.timing.note_batch(loop.take_examples(batch))
                     yield batch
-                    if is_unchecked:
-                        is_unchecked = False
+                    if is_unchecked and steps == progress.steps:
                         self._check_trained(pushes)
+                    is_unchecked = False
                     pace.after_batch()
         finally:
             # A variable may have kept this loop alive until after the next.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import inspect
 import numbers
 import types
 from collections.abc import Callable
@@ -96,6 +97,11 @@ def guard(model: nn.Module, follower: Follower, owner: Any) -> None:
         # `forward`, so only the others have a guard for direct calls of that.
         call = GuardedMethod(module, private.CALL, follower, owner)
         vars(module)[private.CALL] = call
+        # It calls the model once for each token, and keeps a cache between.
+        generate = inspect.getattr_static(type(module), "generate", None)
+        if inspect.isfunction(generate):
+            method = GuardedMethod(module, "generate", follower, owner)
+            vars(module)["generate"] = method
         # A plain table opens a request itself.
         is_plain = follower.is_started and type(module) in _PLAIN_TABLES
         if call._has_tables and not (

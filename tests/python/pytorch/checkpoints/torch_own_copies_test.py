@@ -1,0 +1,136 @@
+"""A copy of a model or of its state is whole, and is independent of the run."""
+
+import copy
+import io
+
+import paramo
+import pytest
+
+torch = pytest.importorskip("torch")
+import paramo.torch as remote  # noqa: E402
+from paramo.torch.table import rows  # noqa: E402
+from torch import nn  # noqa: E402
+
+IDS = torch.arange(6)
+placed = pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
+
+
+def build(table=None, kind=torch.optim.Adagrad):
+    torch.manual_seed(0)
+    model = nn.Sequential(table or nn.Embedding(6, 2), nn.Linear(2, 1))
+    return model, kind(model.parameters(), 0.1)
+
+
+def train(model, optimizer, *batches):
+    for ids in batches:
+        optimizer.zero_grad()
+        (model(ids) - 1).square().sum().backward()
+        optimizer.step()
+    return model(IDS).detach()
+
+
+def stored(cluster, name, table=None):
+    with remote.attach(model := build(table)[0], name, cluster):
+        return model(IDS)
+
+
+@pytest.mark.parametrize("is_hashed", [False, True])
+def test_a_reset_after_close_starts_only_the_next_experiment(
+    cluster, name, is_hashed
+):
+    def table():
+        return remote.Embedding(None, 2, cluster=cluster) if is_hashed else None
+
+    model, plain = build(table())
+    with remote.distribute(model, plain, cluster, name=name) as optimizer:
+        trained = train(model, optimizer, IDS)
+        last = model[0](IDS).detach()
+    model[0].reset_parameters()
+    first = model[0](IDS).detach()
+    assert not first.isclose(last).any()
+    torch.testing.assert_close(stored(cluster, name, table()), trained)
+    plain = torch.optim.Adagrad(model.parameters(), 0.1)
+    with remote.distribute(model, plain, cluster, name=name, existing="reset"):
+        torch.testing.assert_close(model[0](IDS).detach(), first)
+
+
+def test_a_write_after_close_is_refused_if_the_rows_do_not_fit(
+    cluster, name, monkeypatch
+):
+    model, plain = build()
+    with remote.distribute(model, plain, cluster, name=name) as optimizer:
+        trained = train(model, optimizer, IDS)
+    monkeypatch.setattr(rows, "_COPIED_BYTES_MAX", 8)
+    with pytest.raises(paramo.InvalidArgument, match=r"before close\(\)"):
+        model[0].weight.data[1] = 0
+    torch.testing.assert_close(stored(cluster, name), trained)
+
+
+def test_a_load_outdates_other_states_but_not_their_copies(cluster, name):
+    model, plain = build()
+    first = copy.deepcopy(model.state_dict())
+    with remote.distribute(model, plain, cluster, name=name) as optimizer:
+        trained = train(model, optimizer, IDS)
+        model.load_state_dict(shared := model.state_dict())
+        # As `cpu()` does for a model on a GPU, this keeps the rows' tensor.
+        moved = {
+            key: x if key == "0.weight" else x.clone()
+            for key, x in model.state_dict().items()
+        }
+        torch.save(shared, io.BytesIO())
+        model.load_state_dict(first)
+        with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
+            model.load_state_dict(shared)
+        model.load_state_dict(moved)
+        torch.testing.assert_close(model(IDS).detach(), trained)
+
+
+@placed
+def test_a_module_that_holds_its_optimizer_can_be_copied(cluster, name, dense):
+    model, plain = build()
+    model.run = remote.distribute(model, plain, cluster, name=name, dense=dense)
+    with model.run:
+        assert "table 0" in repr(model.run)
+        trained = train(model, model.run, IDS)
+        teacher = copy.deepcopy(model)
+        train(model, model.run, IDS)
+        assert teacher.run is None
+        torch.testing.assert_close(teacher(IDS).detach(), trained)
+        with pytest.raises(paramo.InvalidArgument, match="optimizer cannot"):
+            copy.deepcopy(model.run)
+
+
+@pytest.mark.parametrize("batches", [[IDS, IDS], [IDS[:4], IDS[:2]]])
+def test_adam_continues_from_a_table_with_and_without_paramo(
+    cluster, name, batches
+):
+    def start(name):
+        model, plain = build(kind=torch.optim.Adam)
+        options = {"name": name, "tables": ["0"]}
+        return model, remote.distribute(model, plain, cluster, **options)
+
+    def load(model, optimizer):
+        model.load_state_dict(weights)
+        optimizer.load_state_dict(copy.deepcopy(moments))
+        return model, optimizer
+
+    with (run := start(name))[1]:
+        train(*run, *batches)
+        weights, moments = copy.deepcopy([x.state_dict() for x in run])
+        expected = train(*run, IDS)
+    with (run := start(f"{name}-loaded"))[1]:
+        torch.testing.assert_close(train(*load(*run), IDS), expected)
+    # Plain Adam has one count of steps, so only such rows take the same step.
+    found = train(*load(*build(kind=torch.optim.Adam)), IDS)
+    torch.testing.assert_close(found[batches[1]], expected[batches[1]])
+
+
+def test_an_extra_state_that_needs_code_is_refused(cluster, name):
+    class Module(nn.Linear):
+        def get_extra_state(self):
+            return io.BytesIO()
+
+    model = Module(1, 1)
+    plain = torch.optim.SGD(model.parameters())
+    with pytest.raises(paramo.InvalidArgument, match="_extra_state cannot"):
+        remote.distribute(model, plain, cluster, name=name)
