@@ -74,6 +74,15 @@ def start(request, client, name, monkeypatch):
     return start
 
 
+@pytest.mark.parametrize("start", ["converted"], indirect=True)
+@pytest.mark.parametrize("has_store", [False, True])
+def test_the_start_says_that_a_save_can_fail(
+    start, capsys, tmp_path, has_store
+):
+    start(store=has_store and tmp_path)[1].close()
+    assert ("torch.save of the" in capsys.readouterr().err) != has_store
+
+
 @pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
 def test_the_state_is_listed_but_not_saved_copied_or_loaded(start, dense):
     model, optimizer = start(dense)

@@ -217,7 +217,7 @@ def test_an_exception_saves_the_statistics_of_the_last_step(client, name):
     ],
 )
 def test_replicate_saves_unasked_and_resumes_on_request(
-    address, client, name, ending, existing, capsys
+    address, client, name, ending, existing
 ):
     def start(cluster, seed, **options):
         options |= {"cluster": cluster, "name": name}
@@ -233,12 +233,15 @@ def test_replicate_saves_unasked_and_resumes_on_request(
     assert_weights(attached(client, name), BATCHES[:2])
     if ending == "close":
         remote.continue_run(name, client)
+    elif not existing:
+        with pytest.raises(paramo.FailedPrecondition, match="a trained model"):
+            start(client, 1)
+        existing = "resume"
     with (run := start(client, 1, existing=existing)).optimizer:
         if existing == "resume" or ending == "close":
             run.train(BATCHES[2:]).assert_has(BATCHES)
         else:
             run.train(BATCHES[:1]).assert_has(BATCHES[:1], seed=1)
-            assert ("at step 2" in capsys.readouterr().err) == (not existing)
 
 
 @pytest.mark.parametrize("placement", ["servers", "job", "hybrid"])

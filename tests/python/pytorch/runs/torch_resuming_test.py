@@ -451,19 +451,19 @@ def test_a_batch_of_one_worker_keeps_the_position_for_all(
 
 @pytest.mark.parametrize("placement", ["servers", "hybrid", "external"])
 def test_a_load_does_not_warn_of_runs_that_a_reset_has_discarded(
-    bench, recwarn, placement
+    bench, placement
 ):
     name, saved = bench.next_model(), {}
+    refused = pytest.raises(paramo.FailedPrecondition, match=r"run\(s\) 'c'\n")
     for label in "abcd":
         script = Script(FILE_RATE)
         existing = "reset" if label == "c" else "resume"
         options = {"run": label, "existing": existing}
-        with script.start(placement, bench.used, name, **options):
-            script.load(saved)
-            script.train(0)
-            saved = saved or script.save()
-    said = "".join(str(x.message) for x in recwarn)
-    assert re.findall(r"later run\(s\) (.*?), which", said) == ["'c'"]
+        with refused if label == "d" else contextlib.nullcontext():
+            with script.start(placement, bench.used, name, **options):
+                script.load(saved)
+                script.train(0)
+                saved = saved or script.save()
 
 
 @pytest.mark.parametrize("placement", ["servers", "hybrid", "external"])
@@ -488,7 +488,7 @@ def test_a_restart_warns_of_a_rate_that_it_ignores(bench, recwarn, placement):
 
 @pytest.mark.parametrize("when", ["never", "before", "after"])
 def test_the_notice_of_a_killed_hybrid_says_that_its_tables_are_ahead(
-    bench, capsys, when
+    bench, capsys, recwarn, when
 ):
     name, script = bench.next_model(), Script(FILE_RATE)
     run = script.start("hybrid", bench.used, name, run="a")
@@ -497,9 +497,12 @@ def test_the_notice_of_a_killed_hybrid_says_that_its_tables_are_ahead(
     die(run)
     script = Script(FILE_RATE)
     script.load(saved, lambda _: when == "before")
-    with script.start("hybrid", bench.used, name, run="a"):
+    options = {"run": "a", "keep_tables": when != "after"}
+    with script.start("hybrid", bench.used, name, **options):
         script.load(saved, lambda _: when == "after")
         trained = list(map(script.train, script.batches()))
+    accepted = [x for x in recwarn if "keep_tables=True" in str(x.message)]
+    assert len(accepted) == (when != "after")
     said, is_early = capsys.readouterr().err, when == "before"
     steps = f"tables are at step 2, and the dense layers at step {is_early:d}"
     assert trained == ([2] if when == "never" else [1, 2])
@@ -572,12 +575,14 @@ def test_a_restarted_hybrid_takes_a_whole_plain_checkpoint(bench, capsys):
     assert read_notice(capsys.readouterr().err, None) == ("FFFFCF", FILE_RATE)
 
 
-def test_a_run_that_an_evaluator_has_ended_names_attach(bench):
+def test_an_evaluator_that_would_end_a_run_is_told_of_attach(bench):
     name = interrupted(bench, "servers")
     options = {"run": "eval", "existing": "resume"}
-    Script(FILE_RATE).start("servers", bench.used, name, **options).close()
     with pytest.raises(paramo.FailedPrecondition, match="torch.attach"):
-        Script(FILE_RATE).start("servers", bench.used, name, run="same")
+        Script(FILE_RATE).start("servers", bench.used, name, **options)
+    script = Script(FILE_RATE)
+    with script.start("servers", bench.used, name, run="same"):
+        assert list(map(script.train, script.batches())) == [2]
 
 
 def test_replicate_refuses_a_checkpoint_of_undone_training(bench, tmp_path):

@@ -23,6 +23,7 @@ from paramo.torch.allreduce import status  # noqa: E402
 from paramo.torch.model import runs  # noqa: E402
 from paramo.torch.model.store import ModelStore  # noqa: E402
 from paramo.torch.run import heartbeat  # noqa: E402
+from paramo.torch.run.facts import Early, Facts, Kind  # noqa: E402
 from paramo.torch.run.label import FIRST, Label  # noqa: E402
 from paramo.torch.run.recorder import RunRecorder  # noqa: E402
 
@@ -239,7 +240,8 @@ def test_two_workers_start_labelled_runs(address, name, placement, monkeypatch):
 
 def test_a_worker_marks_the_run_if_its_leader_does_not(client, name):
     store = ModelStore(client, name)
-    label = Label("a", store, FIRST, heartbeat.RunHeartbeat(store, "a"))
+    facts = Facts(name, "a", None, Kind.SERVERS, 0, 0, Early())
+    label = Label(facts, store, FIRST, heartbeat.RunHeartbeat(store, "a"))
     label.begin(0)
     label.note_step(is_leader=False)
     assert runs.read(store)[0]["optimizers"] == [FIRST]

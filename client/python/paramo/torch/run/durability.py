@@ -9,6 +9,8 @@ from paramo.torch.messages import ADAPT, RESTORE, invalid, say, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import step_count_name
 from paramo.torch.run.state import RunState
+from paramo.torch.table.checkpoints.checkpoint import inline_rows_max
+from paramo.torch.table.checkpoints.unsaved import SNAPSHOTS_HINT
 from paramo.torch.table.spec import Winner
 
 
@@ -68,6 +70,22 @@ def report_risks(state: RunState, resumes: bool) -> None:
                 f"keep it offline, because these are not synced: "
                 f"{', '.join(sorted(others))}"
             )
+
+
+def report_large_tables(state: RunState) -> None:
+    """Speaks at the start, because `torch.save` empties the last checkpoint's
+    file before it meets the rows that it cannot save."""
+    large = [
+        name
+        for rows, name in state.pipeline.tables.names.items()
+        if rows.store is None and rows.spec.is_bounded
+        if (rows.count or 0) > inline_rows_max(rows)
+    ]
+    if large:
+        say(
+            f"once {', '.join(large)} has 1 GiB of rows, torch.save of the "
+            f"model's state fails and leaves an unusable file; {SNAPSHOTS_HINT}"
+        )
 
 
 def _trained_tables(state: RunState) -> set[str]:

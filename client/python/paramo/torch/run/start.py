@@ -99,6 +99,8 @@ def begin(
     _load(state, placement, plan)
     if is_first or not model:
         durability.report_risks(state, plan.keeps)
+    if state.decision.speaks:
+        durability.report_large_tables(state)
     if plan.spared_run:
         warn(f'existing="reset" resumes, because {plan.spared_run}')
     if recorder:
