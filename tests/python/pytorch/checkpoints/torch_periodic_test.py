@@ -165,14 +165,15 @@ def kill(monkeypatch, tmp_path):
     return kill
 
 
-@pytest.mark.filterwarnings("ignore:the dense layers of .* resume from")
+@pytest.mark.filterwarnings("ignore:the dense layers of .* resume at step 0")
 @pytest.mark.filterwarnings("ignore:.*took no step")
 @pytest.mark.parametrize("placement", ON_WORKERS)
-def test_a_restart_takes_the_last_committed_replica(start, kill):
+def test_a_restart_takes_the_last_committed_replica(placement, start, kill):
     """The save of step 2 begins in step 3, after the scheduler's update."""
     run = start("monday", checkpoint_steps=2).train(DATA[:3])
     assert not any(kill(run, keeps_host=True).iterdir())
-    with start("monday", seed=1).optimizer as optimizer:
+    options = {"keep_tables": True} if placement == "hybrid" else {}
+    with start("monday", seed=1, **options).optimizer as optimizer:
         assert optimizer.steps == 0
 
 

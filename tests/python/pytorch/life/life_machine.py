@@ -172,7 +172,10 @@ class Machine:
         else:
             options |= {"lease": 60}
         if oracle.placement == "hybrid":
-            options |= {"dense": "allreduce"}
+            # A kill follows a save, but a deleted job leaves no proof of that.
+            options |= {"dense": "allreduce", "keep_tables": True}
+        if is_new_run and oracle.is_restartable:
+            options |= {"abandon": True}
         if self.rows_store:
             options |= {"table_options": {"snapshots": self.rows_store}}
 

@@ -45,6 +45,7 @@ SETTINGS = [
 ]
 # The machine checks the results that these warn about.
 EXPECTED_WARNINGS = pytest.mark.filterwarnings(
+    "ignore:.*but the tables may have others",
     "ignore:.*so it keeps the program's values",
     "ignore:running statistics differ between workers",
     "ignore:run .* took no step, so it stays unfinished",

@@ -188,10 +188,9 @@ def test_a_load_that_discards_a_finished_run_needs_consent(start):
         monday = run.train(0).save()
     with start("external", "tuesday") as run:
         run.load(monday).train(1)
-    with start("external", "wednesday") as run:
-        with pytest.raises(
-            paramo.FailedPrecondition, match=r"discard .* run\(s\) 'tuesday'"
-        ):
+    problem = r"discard .* run\(s\) 'tuesday'"
+    with pytest.raises(paramo.FailedPrecondition, match=problem):
+        with start("external", "wednesday") as run:
             run.load(monday)
     with start("external", "wednesday", abandon=True) as run:
         wednesday = run.load(monday).train(2).save()

@@ -73,6 +73,10 @@ def begin(
     if plan.keeps and model:
         _resume_own_tables(state, plan, model)
     _protect_other_models(state, plan, team)
+    for rows in tables.unbound_rows():
+        asks_for_default = rows.spec.is_derived and not rows.spec.is_numbered
+        if asks_for_default and not rows.target.find():
+            rows.warn_of_similar_tables()
     if plan.action is Action.RESET:
         # A pipeline's later stage finds what the first has just stored.
         is_meant = plan.is_requested or plan.facts.survey.phase or state.label
@@ -264,9 +268,6 @@ def _check_shared_tables(
     for rows in tables.unbound_rows():
         if rows.spec.is_bounded or rows.name in known:
             continue
-        asks_for_default = rows.spec.is_derived and not rows.spec.is_numbered
-        if asks_for_default and not rows.target.find():
-            rows.warn_of_similar_tables()
         if rows.winner is not Winner.LOCAL:
             if changes := rows.target.differences(rules.get(rows)):
                 model.sharing.check(
