@@ -210,7 +210,7 @@ class Keeper(Protocol):
         return False
 
     def note_close(self) -> None:
-        """Tells the peers that this worker closes the run within an epoch."""
+        """Tells the peers that this worker closes the run."""
         return None
 
     def has_closed_peer(self) -> bool:

@@ -56,7 +56,7 @@ class Batches:
         adapts = state.decision.plan.adapts
         self.feed = Feed(pace, adapts, state.timing.waiting, timeout)
         self._has_epoch = state.policy.owns_epoch
-        self.has_looped = False
+        self.has_looped = self._has_own_loader = False
         self._latest: Loop | None = None
         self._unfinished: _Begun | None = None  # its data has the position
         self._stalls = 0
@@ -78,9 +78,8 @@ class Batches:
         return has_begun or self._progress.batch > 0
 
     def note_close(self) -> None:
-        """Keeps the peers from waiting for the rest of this worker's loader."""
-        left = self._unfinished
-        if left and isinstance(left.loop.source, LoaderSource):
+        """Keeps the peers from waiting for more of this worker's loader."""
+        if self._has_own_loader:
             self.pace.keeper.note_close()
 
     def prepare_load(self) -> None:
@@ -115,6 +114,7 @@ class Batches:
         if not self.has_looped:
             self._check_data(loop)
         self.has_looped = True
+        self._has_own_loader = isinstance(loop.source, LoaderSource)
         return self.one_epoch(loop, following)
 
     def one_epoch(
