@@ -185,10 +185,11 @@ def test_a_dropped_table_is_refused_until_an_adaptation(
         optimizer.checkpoint()
         raise ZeroDivisionError
     cluster.drop(f"{name}.rows.0")
-    for options in {"run": "a"}, {"run": "b", "existing": "resume"}:
+    new = {"run": "b", "abandon": True}
+    for options in {"run": "a"}, new | {"existing": "resume"}:
         with pytest.raises(paramo.InvalidArgument, match="no (table for )?0"):
             start(placement, cluster, name, **options)
-    model, run = start(placement, cluster, name, run="b", existing="adapt")
+    model, run = start(placement, cluster, name, existing="adapt", **new)
     with run:
         expected = plain_weights(1) | {"0.weight": plain_weights(0)["0.weight"]}
         torch.testing.assert_close(dict(model.state_dict()), expected)
