@@ -15,6 +15,7 @@ from paramo.torch import callers
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table import row_ages, stored_rows
 from paramo.torch.table.checkpoints import loaded_rows, snapshots, unsaved
+from paramo.torch.table.checkpoints.saved_rows import is_stale
 from paramo.torch.table.checkpoints.saved_table import Part, SavedTable
 from paramo.torch.table.checkpoints.templates import ORDER_HINT, mark_optional
 from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Load
@@ -96,6 +97,8 @@ def is_present(rows: Rows, entries: dict[str, Any]) -> bool:
     """Whether `save_rows` has made these entries since the last step."""
     if "snapshot" not in entries:
         return any(map(rows.checks.saved_rows.is_current, entries.values()))
+    if is_stale(entries["snapshot"]):
+        return False
     saved = SavedTable.decode(entries["snapshot"])
     stem = snapshots.new_name(rows).rpartition("-")[0]
     return saved is not None and saved.snapshot.rpartition("-")[0] == stem

@@ -87,7 +87,7 @@ class SavedRows:
         if copy := _find_copy(entry):
             copy.owner._expects_load = True
         for tensor in _tensors_of(entry):
-            if isinstance(tensor, _Stale):
+            if is_stale(tensor):
                 tensor.__class__, _ = vars(tensor).pop("was")
         return copy is not None
 
@@ -126,7 +126,7 @@ class SavedRows:
             if any(x is y for x in rows for y in loaded):
                 self._states.append(state)
             elif any(ref() is not None for ref in state.dense):
-                for tensor in (x for x in rows if not isinstance(x, _Stale)):
+                for tensor in (x for x in rows if not is_stale(x)):
                     vars(tensor)["was"] = type(tensor), self._old_copy()
                     tensor.__class__ = _Stale
 
@@ -157,6 +157,11 @@ class SavedRows:
 
     def _old_copy(self) -> str:
         return f"the model's state dict has an older copy of {self._name}"
+
+
+def is_stale(entry: Any) -> bool:
+    """Whether this value of a state dict refuses every use."""
+    return isinstance(entry, _Stale)
 
 
 def _note_state(module: nn.Module, state: Any, prefix: str, _: Any) -> None:
