@@ -228,17 +228,18 @@ def test_a_loss_is_reported_until_it_is_acknowledged(tmp_path):
         with warnings.catch_warnings(record=True) as seen:
             warnings.simplefilter("always")
             model, optimizer = start(placement, cluster, name, **options)
-            at_start = len(seen)
+            text = f"table {name}.rows.0 may have lost"
+            has_warned = any(text in str(x.message) for x in seen)
             with optimizer:
+                if has_warned:  # a new table would hide the loss
+                    with pytest.raises(
+                        paramo.FailedPrecondition, match="data loss"
+                    ):
+                        model[0]._rows.reset(paramo.Zeros())
                 step(model, optimizer)
                 refusal = optimizer.publish(tmp_path / "versions").exception()
                 step(model, optimizer)
                 optimizer.publish(tmp_path / "versions", force=True).result()
-        text = f"table {name}.rows.0 may have lost"
-        has_warned = any(text in str(x.message) for x in seen[:at_start])
-        if has_warned:  # a new table would hide the loss
-            with pytest.raises(paramo.FailedPrecondition, match="data loss"):
-                model[0]._rows.reset(paramo.Zeros())
         return [has_warned, text in str(refusal)]
 
     def check(run, expected):
