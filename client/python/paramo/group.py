@@ -139,7 +139,7 @@ class Group:
         self._process = os.getpid()
         self._closed = False
         self.rank = self.size = self.generation = self.step = self.source = 0
-        self._just_replaced = False
+        self._joined = self._just_replaced = False
         _open.add(self)
         try:
             if not self._synchronize():
@@ -147,6 +147,7 @@ class Group:
         except BaseException:
             self.close()
             raise
+        self._joined = True
         self._just_replaced = self.rank != self.source and not state.empty
 
     def all_reduce(self, array: Array, op: str = "sum") -> Array:
@@ -272,6 +273,12 @@ class Group:
             self.barrier()  # detects members with different numbers of arrays
         except Aborted:
             return False
+        except InvalidArgument as error:
+            # Where the joiner or the coordinator is too old for signatures,
+            # only now does the joiner fail and leave.
+            if self._joined and "the calls do not match" in error.message:
+                return False
+            raise
         load()
         return True
 
