@@ -109,7 +109,7 @@ def test_the_life_of_a_model(team, name, dense, request):
         expected = copy.deepcopy(model)(IDS)
         assert cli(team, "job", "describe", f"{own}-job")["workers"]
     assert version.step == 2
-    assert {f"{name}.embedding", f"{own}.model"} <= table_names(team)
+    assert {f"{own}.rows.hashed", f"{own}.model"} <= table_names(team)
 
     team.snapshot("all", "backups")
     team.models.copy(own, f"{name}.copy")
@@ -188,7 +188,7 @@ def test_a_default_table_is_named_at_its_first_use(become, name):
             step(table, optimizer)
             table.load_state_dict(saved)
             torch.testing.assert_close(table(IDS), expected)
-        assert f"{name}.embedding.steps" in table_names(cluster)
+        assert f"{name}.dense.rows..steps" in table_names(cluster)
 
 
 def test_replicas_get_default_names(team, name):
