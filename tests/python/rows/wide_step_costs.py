@@ -2,7 +2,7 @@
 
 The arguments are the cluster's address, the server's process id and its file
 of counts. Both processes run with copy_count_preload.cc. The figures are
-medians, as multiples of the bytes or pages of a step's gradients.
+multiples of the bytes or pages of a step's gradients.
 """
 
 import json
@@ -41,6 +41,9 @@ def main(address, server_pid, server_file):
     assert (rows == len(readings)).all()
     steps = np.diff(readings[WARM_UP_STEPS:], axis=0)
     costs = np.median(steps, axis=0) / gradients.nbytes
+    # A heap grows whenever a backlog exceeds all earlier ones, which depends on
+    # the scheduler. Memory that is not reused causes faults in every step.
+    costs[:, -1] = steps[:, :, -1].min(axis=0) / gradients.nbytes
     named = (dict(zip(NAMES, own, strict=True)) for own in costs)
     print(json.dumps(dict(zip(processes, named, strict=True))))
 
