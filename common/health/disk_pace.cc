@@ -1,5 +1,6 @@
 #include "common/health/disk_pace.h"
 
+#include <algorithm>
 #include <optional>
 #include <utility>
 
@@ -26,8 +27,13 @@ std::string DescribeDiskPace(const std::vector<Process>& processes) {
 
 Result DiskPace(const Observation& seen) {
   std::string text = DescribeDiskPace(seen.processes);
-  if (text.empty()) return std::nullopt;
-  return Good(std::move(text));
+  if (!text.empty()) return Good(std::move(text));
+  const bool has_waits =
+      std::ranges::any_of(seen.processes, [](const Process& process) {
+        return MetricOf(process, "paramo_disk_wait_share") > 0;
+      });
+  if (!has_waits) return std::nullopt;
+  return Good("the disk does not set the pace");
 }
 
 }  // namespace paramo::health

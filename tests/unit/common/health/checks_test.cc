@@ -85,6 +85,7 @@ struct Cluster {
                        {"paramo_storage_pressure", 0.5},
                        {"paramo_memory_limit_bytes", 1000},
                        {"paramo_miss_time_share", 0.49},
+                       {"paramo_disk_wait_share", 0.49},
                        {"paramo_rows_fetched_total", 1},
                        {"paramo_resident_memory_bytes", 900},
                        {"paramo_tls_reload_failing", 0},
