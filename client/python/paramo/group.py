@@ -268,19 +268,23 @@ class Group:
             return True
         try:
             load = self._state.transfer(
-                lambda array: self.broadcast(array, self.source),
+                lambda array: self._match(self.broadcast, array, self.source),
                 self.rank == self.source)
-            self.barrier()  # detects members with different numbers of arrays
+            self._match(self.barrier)  # detects different numbers of arrays
         except Aborted:
             return False
-        except InvalidArgument as error:
-            # Where the joiner or the coordinator is too old for signatures,
-            # only now does the joiner fail and leave.
-            if self._joined and "the calls do not match" in error.message:
-                return False
-            raise
         load()
         return True
+
+    def _match(self, call: Any, *arguments: Any) -> Any:
+        """The members' arrays may have changed shape since they gave their
+        signature. Only the joiner then fails and leaves."""
+        try:
+            return call(*arguments)
+        except InvalidArgument as error:
+            if self._joined:
+                raise Aborted(error.message) from error
+            raise
 
     @contextlib.contextmanager
     def _use(self) -> Iterator[None]:

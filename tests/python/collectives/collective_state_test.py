@@ -144,7 +144,7 @@ def test_another_model_is_refused_and_disturbs_nobody(cluster, name, options,
 
 def test_members_survive_a_joiner_that_passes_the_check(cluster, name,
                                                         monkeypatch):
-    """So does any joiner of 0.2.0, which has no signature."""
+    """So does one whose peers have changed a shape since they joined."""
     monkeypatch.setattr(GroupState, "signature", lambda self: "")
     weights = np.ones(4)
     with (cluster.group(name, 1, max_size=2, lease=60, state=weights) as group,
