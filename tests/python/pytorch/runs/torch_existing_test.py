@@ -385,6 +385,19 @@ def test_a_requeued_script_gives_no_fold_the_model_of_another(
         run.train(BATCHES).assert_has(BATCHES)
 
 
+@pytest.mark.parametrize("placement", ["servers"])
+def test_folds_with_one_command_line_stay_apart_after_a_requeue(
+    start, relaunch
+):
+    relaunch(0)
+    finished(start(None, "reset"), BATCHES[:2])
+    relaunch(0)  # the script's next program
+    fail(start(None, "reset", seed=1), BATCHES[:2])
+    relaunch(1)
+    with (run := start(None, "reset")).optimizer:
+        run.train(BATCHES).assert_has(BATCHES)
+
+
 @pytest.mark.parametrize("placement", ["servers", "replicate"])
 def test_a_world_size_that_the_process_group_contradicts_is_refused(
     start, monkeypatch, request

@@ -46,11 +46,13 @@ class Attempt:
         self._store = store
         self._link = Link(state.cluster)
         key = process.place_of(state.cluster), store.name
-        self.mark = None if key in _has_closed else launch.mark()
+        last = store.run()
+        own = None if key in _has_closed else launch.mark()
+        self.mark = launch.note_repeat(own, last.get("ended_launch"))
         self._follows_close = _has_closed.get(key, False)
         _has_closed[key] = False
         self._found = _read(store)
-        self._earlier = store.run().get("launch")
+        self._earlier = last.get("launch")
         self._may_restart = launch.may_restart(self._earlier, self.mark)
         self.has_failed = self._found.get("end") == "failed"
         self.has_failed &= not self._may_restart

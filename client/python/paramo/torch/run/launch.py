@@ -43,6 +43,18 @@ def mark() -> dict[str, Any] | None:
     return found | {"command": zlib.crc32(ascii(words).encode())}
 
 
+def note_repeat(
+    own: dict[str, Any] | None, ended: dict[str, Any] | None
+) -> dict[str, Any] | None:
+    """Notes in a mark that its batch script has already finished a run with the
+    same command line, as folds do that differ in a variable. A requeue begins
+    with the first of these programs, and so must not continue a later one."""
+    keys = "job", "requeues", "command"
+    if own and ended and all(x in own and own[x] == ended.get(x) for x in keys):
+        return own | {"repeats": True}
+    return own
+
+
 def finished(own: dict[str, Any] | None) -> dict[str, Any] | None:
     """Returns the mark of a finished run. A script that `torchrun` runs may
     start the next program in the same slot."""
@@ -59,7 +71,7 @@ def restarts(earlier: dict[str, Any] | None, own: Any) -> bool:
         return False
     if "job" in own and own["job"] == earlier.get("job"):
         if own["requeues"] > earlier["requeues"]:
-            return True
+            return not earlier.get("repeats")
     if own["id"] != earlier["id"]:
         return False
     if "slot" in own and own["slot"] == earlier.get("slot"):

@@ -222,10 +222,10 @@ class RunRecorder:
             self._check_last_version(self.label)
             waits = not self._state.policy.saves_together
             self.label.finish(self._state.progress.steps, waits, ends)
-        elif self._is_marked and ends:
-            keeps_mark = self._state.policy.saves_together
-            mark = launch.finished(launch.mark()) if keeps_mark else None
-            self._store.write(run={"launch": mark})
+        elif self._attempt and self._is_marked and ends:
+            ended = launch.finished(self._attempt.mark)
+            mark = ended if self._state.policy.saves_together else None
+            self._store.write(run={"launch": mark, "ended_launch": ended})
         self._check_progress(has_looped)
 
     def leave(self, has_ended: bool) -> None:
