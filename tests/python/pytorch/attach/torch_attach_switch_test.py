@@ -301,3 +301,49 @@ def test_a_client_awaits_lookups_and_searches(store):
     found, best = asyncio.run(ask())
     assert_close(torch.from_numpy(found.rows[table]), store[1][2][3])
     assert (best.keys == client.topk(table, ROWS, 2, version=2).keys).all()
+
+
+class Shifted(nn.Linear):
+    """Its extra state has a number, a list and a tensor that is no buffer."""
+
+    def __init__(self):
+        super().__init__(4, 1)
+        self.shift, self.factors, self.offset = 0, [1], torch.zeros(1)
+
+    def forward(self, x):
+        return super().forward(x) * self.factors[0] + self.shift + self.offset
+
+    def get_extra_state(self):
+        return self.shift, self.factors, self.offset
+
+    def set_extra_state(self, state):
+        self.shift, self.factors[:], offset = state
+        self.offset.copy_(offset)
+
+
+def test_each_request_has_the_extra_state_of_its_version(
+    cluster, name, tmp_path
+):
+    def predict():
+        return contextvars.Context().run(model, ROWS)
+
+    model, expected = Shifted(), []
+    with distribute(model, cluster, name) as run:
+        for number in 1, 2:
+            model.set_extra_state((number, [-number], torch.rand(1)))
+            model(ROWS).sum().backward()
+            run.step()
+            run.publish(tmp_path).result()
+            expected.append(model(ROWS).detach())
+    (versions := paramo.Versions(name, tmp_path)).promote(1)
+    options = {"version": "production", "store": tmp_path}
+    with serve(name, tmp_path, "--poll-interval=50ms") as (_, client):
+        options |= {"replicas": client, "refresh_every": NEVER}
+        with attach(model := Shifted(), name, **options) as attached:
+            with attached.lock:
+                versions.promote(2)
+                attached.refresh()
+                assert_close(model(ROWS), expected[0])
+                assert_close(predict(), expected[1])
+            wait_until(lambda: vars(model)["shift"] == 2)
+            assert_close(predict(), expected[1])

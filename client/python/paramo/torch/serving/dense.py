@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 import dataclasses
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -87,7 +88,17 @@ class DenseValues:
         self._write(self._upload(originals))
         self._extra.load(first.extra)
         self.synchronize()
-        self._redirection = Redirection(model, self._own.values(), current)
+        self._current = current
+        self._loading = contextvars.ContextVar[Attributes | None](
+            "paramo.loading", default=None
+        )
+        with_state = self._extra.modules.values()
+        self._redirection = Redirection(
+            model,
+            self._own.values(),
+            self._attributes if with_state else current,
+            with_state,
+        )
         self.first = self._loaded(first, originals, {}, {})
 
     def stage(self, weights: Weights) -> Loaded:
@@ -99,6 +110,7 @@ class DenseValues:
             if not nn.parameter.is_lazy(own := self._own[name]):
                 memo[id(own)] = None if own is None else own.clone()
         attributes = self._redirection.replace(memo)
+        self._load_extra(weights, attributes)
         self.synchronize()
         return self._loaded(weights, originals, attributes, memo)
 
@@ -112,7 +124,7 @@ class DenseValues:
                 for name, x in staged.originals.items()
             }
         )
-        self._extra.load(staged.weights.extra)
+        self._load_extra(staged.weights, {})
         self._written = written & self._buffers
         self.synchronize()
         return self._loaded(staged.weights, staged.originals, {}, {})
@@ -146,6 +158,18 @@ class DenseValues:
         if loaded.stamps or loaded.attributes:
             return self._copies(loaded.originals)
         return {}
+
+    def _load_extra(self, weights: Weights, attributes: Attributes) -> None:
+        """Lets `set_extra_state` write to these attributes, or else the own."""
+        token = self._loading.set(attributes)
+        try:
+            self._extra.load(weights.extra)
+        finally:
+            self._loading.reset(token)
+
+    def _attributes(self) -> Attributes:
+        loading = self._loading.get()
+        return self._current() if loading is None else loading
 
     def _names_of(self, tensors: Iterable[Tensor]) -> list[str]:
         ids = {id(x) for x in tensors}

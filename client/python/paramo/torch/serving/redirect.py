@@ -29,6 +29,8 @@ class Redirection:
 
     Args:
         current: returns the caller's replacements, which are usually none.
+        with_state: the modules that have an extra state. All their own
+            attributes are redirected, because any of them may hold that state.
     """
 
     def __init__(
@@ -36,11 +38,15 @@ class Redirection:
         model: nn.Module,
         tensors: Collection[Tensor],
         current: Callable[[], Attributes],
+        with_state: Collection[nn.Module],
     ) -> None:
         ids = {id(x) for x in tensors}
         self._names: dict[nn.Module, frozenset[str]] = {}
+        inherited = {*vars(nn.Module()), "_resolver", "forward"}
+        self._state = {x: vars(x).keys() - inherited for x in with_state}
         for module in model.modules():
-            if names := _referring_attributes(module, ids):
+            names = _referring_attributes(module, ids)
+            if names := names.union(self._state.get(module, ())):
                 self._names[module] = names = names | set(private.TENSOR_DICTS)
                 plain = vars(type(module)).get("_plain", type(module))
                 module.__class__ = _redirected(plain, names)
@@ -49,8 +55,13 @@ class Redirection:
     def replace(self, memo: dict[int, Any]) -> Attributes:
         """Returns attributes with other tensors, given by the ids of the own.
 
-        It adds the copies of the containers to `memo`.
+        It adds the copies of the containers to `memo`, and those of the
+        tensors in an extra state.
         """
+        for module, names in self._state.items():
+            for x in private.tree_leaves([vars(module).get(k) for k in names]):
+                if isinstance(x, Tensor) and id(x) not in memo:
+                    memo[id(x)] = x.detach().clone()
         return {
             (id(module), name): _replace(vars(module).get(name), memo)
             for module, names in self._names.items()
