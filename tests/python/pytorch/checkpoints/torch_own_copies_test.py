@@ -85,6 +85,24 @@ def test_a_load_outdates_other_states_but_not_their_copies(cluster, name):
         torch.testing.assert_close(model(IDS).detach(), trained)
 
 
+@pytest.mark.parametrize("is_hashed", [False, True])
+def test_a_state_from_before_the_run_is_not_loaded_as_a_mixture(
+    cluster, name, is_hashed
+):
+    table = remote.Embedding(None, 2, cluster=cluster) if is_hashed else None
+    model, plain = build(table)
+    first = copy.deepcopy(shared := model.state_dict())
+    expected = model(IDS).detach()
+    with remote.distribute(model, plain, cluster, name=name) as optimizer:
+        model.load_state_dict(shared)
+        trained = train(model, optimizer, IDS)
+        with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
+            model.load_state_dict(shared)
+        torch.testing.assert_close(model(IDS).detach(), trained)
+        model.load_state_dict(first)
+        torch.testing.assert_close(model(IDS).detach(), expected)
+
+
 @placed
 def test_a_module_that_holds_its_optimizer_can_be_copied(cluster, name, dense):
     model, plain = build()

@@ -160,6 +160,11 @@ class TableModule(nn.Module):
         else:
             yield f"{prefix}weight"
 
+    def _check_unmixed(self, state: dict[str, Any], prefix: str) -> None:
+        rows = self._rows
+        entries = (state.get(prefix + x) for x in ("weight", "values"))
+        rows.checks.saved_rows.check_unmixed(entries, rows.was_resumed)
+
     def _load_from_state_dict(
         self, state_dict: Any, prefix: str, *results: Any, **_: Any
     ) -> None:

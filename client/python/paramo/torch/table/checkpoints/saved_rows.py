@@ -73,6 +73,7 @@ class SavedRows:
         self._expects_load = False
         self._steps = 0
         self._states: list[_State] = []  # since the last change
+        self._origin: tuple[weakref.ref[Any], int] | None = None
 
     @staticmethod
     def watch(module: nn.Module) -> None:
@@ -104,6 +105,27 @@ class SavedRows:
                 SavedRows.check_save(value)
         elif (copy := _find_copy(state)) and copy.steps != copy.owner._steps:
             raise invalid(copy.owner._old_copy(), _GET_AGAIN)
+
+    def note_origin(self, weight: Tensor) -> None:
+        """Takes the weight that becomes the table. The state dicts from before
+        that moment share its memory."""
+        if type(weight) is nn.Parameter and not weight.is_inference():
+            memory = weakref.ref(weight.untyped_storage())
+            self._origin = memory, private.version(weight)
+
+    def check_unmixed(self, entries: Iterable[Any], was_resumed: bool) -> None:
+        """Checks the rows of a state that shares its dense values with the
+        model. This finds the states from before the module's first run.
+
+        Raises:
+            InvalidArgument: the table has changed since the rows were taken.
+        """
+        for entry in () if self._expects_load else entries:
+            copy = _find_copy(entry)
+            is_old = copy and copy.owner is self and copy.steps != self._steps
+            has_changed = self._steps or was_resumed
+            if is_old or (has_changed and self._is_origin(entry)):
+                raise invalid(self._old_copy(), _GET_AGAIN)
 
     def note_copy(self, entries: Iterable[Any]) -> None:
         self._is_current = True
@@ -154,6 +176,13 @@ class SavedRows:
         self._has_new_moments = self._is_current = False
         if lacks_rows and any(x.owner is self for x in list(_copies.values())):
             warn(f"{self._old_copy()}; {_GET_AGAIN}")
+
+    def _is_origin(self, entry: Any) -> bool:
+        if not self._origin or type(entry) is not Tensor or entry.is_sparse:
+            return False
+        memory, version = self._origin
+        is_shared = entry.untyped_storage() is memory()
+        return is_shared and private.version(entry) == version
 
     def _old_copy(self) -> str:
         return f"the model's state dict has an older copy of {self._name}"
