@@ -13,6 +13,7 @@ from pytorch.fixtures.placed_model import PLACEMENTS, shared  # noqa: E402
 from torch.utils.data import DataLoader  # noqa: E402
 
 from paramo.torch import DifferenceWarning  # noqa: E402
+from paramo.torch.allreduce import pace  # noqa: E402
 from paramo.torch.data import absence  # noqa: E402
 
 IDS = torch.arange(16)
@@ -24,7 +25,7 @@ def train(placement, name):
     """Trains a worker's half, and adds its ids to `seen`. Rank 1 calls `end`
     before its second step, and may break the loop."""
 
-    def train(cluster, rank, seen, end=lambda: False):
+    def train(cluster, rank, seen, end=lambda: False, shuffle=True):
         model = torch.nn.Embedding(len(IDS), 1)
         plain = torch.optim.SGD(model.parameters(), 1)
         options = {"name": name, "run": "first", "workers": 2, "timeout": WAIT}
@@ -33,7 +34,7 @@ def train(placement, name):
             # The workers are threads, which would share the default generator.
             own = torch.Generator()
             own.seed()
-            loader = DataLoader(IDS[share::2], 2, shuffle=True, generator=own)
+            loader = DataLoader(IDS[share::2], 2, shuffle, generator=own)
             for number, ids in enumerate(made.batches(loader)):
                 if share == 1 and number == 1 and end():
                     break
@@ -86,6 +87,23 @@ def test_without_a_replacement_the_run_stays_unfinished(
     run_workers(address, 2, lambda cluster, _: train(cluster, None, seen))
     assert sorted(seen) == IDS.tolist()
     assert cluster.models.show(name)["runs"][0]["finished"]
+
+
+@pytest.mark.parametrize("placement", ["hybrid", "replicate"])
+def test_a_process_group_takes_no_step_without_a_lost_worker(
+    train, address, monkeypatch
+):
+    def work(cluster, _):
+        try:
+            train(cluster, None, seen, fail, shuffle=False)
+        except (ZeroDivisionError, paramo.FailedPrecondition) as error:
+            return str(error)
+
+    seen = []
+    monkeypatch.setattr(pace, "has_process_group", lambda: True)
+    assert "only 1 of the process group" in max(run_workers(address, 2, work))
+    run_workers(address, 2, lambda x, _: train(x, None, seen, shuffle=False))
+    assert sorted(seen) == IDS.tolist()
 
 
 @shared

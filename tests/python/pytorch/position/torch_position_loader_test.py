@@ -1,10 +1,10 @@
 """The position of a loader that the program has built itself."""
 
 import collections
+import contextlib
 import itertools
 import random
 import threading
-import warnings
 
 import pytest
 from support import young_cluster
@@ -105,7 +105,7 @@ class Shuffled(IterableDataset):
     ("placement", "processes"),
     [("servers", 0), ("servers", 2), ("hybrid", 0), ("replicate", 0)],
 )
-def test_an_iterable_data_set_resumes_or_warns(client, placement, processes):
+def test_an_iterable_data_set_resumes_or_fails(client, placement, processes):
     def train(seed, epochs, steps=None):
         loader = DataLoader(Shuffled(seed), 5, num_workers=processes)
         return take_epochs(client, name, loader, epochs, placement, steps)
@@ -114,8 +114,9 @@ def test_an_iterable_data_set_resumes_or_warns(client, placement, processes):
     taken = train(0, 1, steps=4) + train(0, 2, steps=14)
     assert sorted(taken[:50]) == list(range(50))
     assert taken[50:] == taken[:20]
-    with pytest.warns(DifferenceWarning, match="with other batches"):
+    with pytest.raises(paramo.InvalidArgument, match="has other batches"):
         train(1, 2)
+    assert sorted(taken[50:] + train(0, 2)) == list(range(50))
 
 
 @pytest.mark.parametrize("seed", [0, 1])
@@ -130,10 +131,10 @@ def test_constant_and_random_tensors_say_nothing_of_the_order(client, seed):
     kill(optimizer)
     loop.close()
     _, optimizer = plain_model(client, f"transformed{seed}")
-    with optimizer, warnings.catch_warnings(record=True) as found:
-        warnings.simplefilter("always", DifferenceWarning)
-        next(optimizer.batches(batches(seed)))
-    assert len(found) == seed
+    refusal = pytest.raises(paramo.InvalidArgument, match="has other batches")
+    with optimizer, refusal if seed else contextlib.nullcontext():
+        ids, *_ = next(optimizer.batches(batches(seed)))
+        assert ids.equal(list(batches(0))[4][0])
 
 
 def test_a_loader_that_ends_before_its_position_is_refused(client):
@@ -156,11 +157,11 @@ def test_a_distributed_sampler_resumes_early_in_a_later_epoch(client, steps):
 
 
 @pytest.mark.parametrize("steps", [1, 4])
-def test_a_state_without_the_samplers_order_warns(client, steps):
+def test_a_state_without_the_samplers_order_is_refused(client, steps):
     sampler = SubsetRandomSampler(range(50))
     loader = stateful_loader(range(50), 5, sampler=sampler)
     take(client, f"subset{steps}", loader, steps)
-    with pytest.warns(DifferenceWarning, match="skipped and repeated"):
+    with pytest.raises(paramo.InvalidArgument, match="has other batches"):
         take(client, f"subset{steps}", loader, None)
 
 

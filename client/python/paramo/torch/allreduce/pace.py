@@ -81,8 +81,8 @@ class GroupPace(Pace):
     def begin(self, loop: Loop, epoch: int) -> Epoch | None:
         stored = self.keeper if isinstance(self.keeper, StoredKeeper) else None
         is_loader = isinstance(loop.source, LoaderSource)
-        # Only a lane shows what a lost worker has left untrained. A process
-        # group ends with its first lost worker.
+        # Only a lane shows what a lost worker has left untrained. A counted
+        # loader fails with the first lost worker, as a process group does.
         outlasts_peers = self._size > 1 and not has_process_group()
         has_lane = outlasts_peers or needs_lane(loop.loader)
         is_counted = is_loader and not has_lane
@@ -191,6 +191,7 @@ class GroupPace(Pace):
         return True
 
     def _offer(self) -> Offer:
+        self.counted.check_workers(self._member.group.size)
         marks = self.cursor.handed()
         is_renewed = self._job and self._job.token is not self._token
         is_void = bool(marks and is_renewed)

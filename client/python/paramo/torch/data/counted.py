@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+from paramo.errors import FailedPrecondition
 from paramo.torch.data import loader as loaders
 from paramo.torch.data.ledger import Keeper
 from paramo.torch.data.loader import LoaderSource
@@ -41,6 +42,18 @@ class CountedLoader:
         """Returns what tells the group the length of this worker's loader."""
         is_read = self.unstepped and self._length
         return {-self._length: self._progress.epoch + 1} if is_read else {}
+
+    def check_workers(self, present: int) -> None:
+        """Precedes each exchange of gradients. The step would count the batches
+        of absent workers as trained."""
+        if self.unstepped and present < self._size:
+            raise FailedPrecondition(
+                f"only {present} of the process group's {self._size} workers "
+                "are left, and no other worker has their examples",
+                action="take a step",
+                hint="start all workers again. With a paramo.torch.Sampler, "
+                "the others take over a lost worker's data",
+            )
 
     def begin(self, loop: Loop, keeper: Keeper, is_counted: bool) -> None:
         """Called for every loop. The count and the ledger ignore each other."""

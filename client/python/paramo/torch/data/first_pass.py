@@ -12,9 +12,8 @@ from typing import Any
 import numpy as np
 import torch
 
-from paramo.torch.data.loader_pass import checksums
+from paramo.torch.data.loader_pass import checksums, other_order_error
 from paramo.torch.data.seek import Seek, has_indices, without
-from paramo.torch.messages import invalid
 from paramo.torch.model.values import decode, encode
 
 # The second batch shows which tensors are constant, and so identify nothing.
@@ -101,13 +100,7 @@ class FirstPass:
             checks - constant and checksums(batch).isdisjoint(checks - constant)
             for checks, batch in zip(known, batches, strict=False)
         ):
-            raise invalid(
-                "the loader has other batches than when its epoch began, so "
-                "it cannot continue without skipping examples",
-                "give each worker its earlier data and $RANK, or use a "
-                "paramo.torch.Sampler. To begin the data anew, pass a new "
-                "loader object, or in a restart a new run= and abandon=True",
-            )
+            raise other_order_error()
 
     def _read_states(self) -> States:
         """Returns plain values, which can be compared and saved."""

@@ -18,7 +18,7 @@ from torch.utils.data import (
 )
 
 from paramo.torch.data.ledger import Lane, Ledger
-from paramo.torch.data.loader_pass import LoaderPass, Point
+from paramo.torch.data.loader_pass import LoaderPass, Point, other_order_error
 from paramo.torch.data.reading import Reading
 from paramo.torch.data.seek import PATIENCE_SECONDS, Seek, has_indices
 from paramo.torch.data.source import Held, Ticket, Turn
@@ -103,7 +103,7 @@ def warn_of_workers(epoch: int, before: int, now: int) -> None:
     )
 
 
-def _warn_if_shuffled(loader: Any, is_restored: bool) -> None:
+def _check_unshuffled(loader: Any, is_restored: bool) -> None:
     """Called before a loader skips batches in an order that was not saved."""
     sampler = index_sampler_of(loader)
     # That of torchdata is no subclass, and has its order in the loader's state.
@@ -111,7 +111,9 @@ def _warn_if_shuffled(loader: Any, is_restored: bool) -> None:
     if is_lost or isinstance(
         sampler, RandomSampler | SubsetRandomSampler | WeightedRandomSampler
     ):
-        warn(
+        if has_state(loader):
+            raise other_order_error()
+        warn(  # release 0.11.0 has stored the position
             "a loader that shuffles continues an epoch whose order was not "
             "saved. Unless the program seeds it before each epoch, examples "
             "are skipped and repeated. A paramo.torch.Sampler keeps its order"
@@ -272,7 +274,7 @@ class LoaderSource:
         self._pass.start += start
         count = held.read - self._pass.start
         if is_begun and not (point.checks or is_known):
-            _warn_if_shuffled(loader, self._pass.is_restored)
+            _check_unshuffled(loader, self._pass.is_restored)
         if last.has_state:
             self._seek = Seek(self._pass, count)
         else:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from torch import Tensor
 
+from paramo.errors import InvalidArgument
 from paramo.torch.messages import NEW_RUN, invalid, warn
 from paramo.torch.model.values import decode, encode
 from paramo.torch.private import tree_leaves
@@ -140,13 +141,7 @@ class LoaderPass:
         """One equal tensor suffices, since others may be random transforms."""
         checks = self._point.checks
         if checks and checksums(batch).isdisjoint(checks):
-            warn(
-                "the loader continues in the middle of an epoch with other "
-                "batches than it had, so examples are skipped and repeated. "
-                "Seed its shuffle from optimizer.epoch, read a shuffle buffer "
-                "through a plain DataLoader, and give each worker its earlier "
-                "$RANK; or use a paramo.torch.Sampler"
-            )
+            raise other_order_error()
 
     def _encode(self, state: Any) -> str | None:
         if state is None or not self.has_state:
@@ -162,6 +157,17 @@ class LoaderPass:
             )
             return None
         return base64.b64encode(data).decode()
+
+
+def other_order_error() -> InvalidArgument:
+    return invalid(
+        "the loader has other batches than when its epoch began, so it cannot "
+        "continue without skipping examples",
+        "give each worker its earlier data and $RANK, and read a shuffle "
+        "buffer through a plain DataLoader. If the order is lost, pass a new "
+        "loader object, or in a restart a new run= and abandon=True; then seed "
+        "the shuffle from optimizer.epoch, or use a paramo.torch.Sampler",
+    )
 
 
 def checksums(batch: Any) -> set[int]:
