@@ -86,7 +86,7 @@ def test_a_load_outdates_other_states_but_not_their_copies(cluster, name):
 
 
 @pytest.mark.parametrize("is_hashed", [False, True])
-def test_a_state_from_before_the_run_is_not_loaded_as_a_mixture(
+def test_an_early_or_detached_state_is_not_loaded_as_a_mixture(
     cluster, name, is_hashed
 ):
     table = remote.Embedding(None, 2, cluster=cluster) if is_hashed else None
@@ -99,6 +99,11 @@ def test_a_state_from_before_the_run_is_not_loaded_as_a_mixture(
         with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
             model.load_state_dict(shared)
         torch.testing.assert_close(model(IDS).detach(), trained)
+        detached = {k: x.detach() for k, x in model.state_dict().items()}
+        model.load_state_dict(detached)
+        train(model, optimizer, IDS)
+        with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
+            model.load_state_dict(detached)
         model.load_state_dict(first)
         torch.testing.assert_close(model(IDS).detach(), expected)
 

@@ -18,6 +18,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 from paramo.torch import private
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table.checkpoints import unsaved
+from paramo.torch.tensor import sharded
 from paramo.torch.tensor.virtual import Virtual
 
 _GET_AGAIN = (
@@ -73,7 +74,8 @@ class SavedRows:
         self._expects_load = False
         self._steps = 0
         self._states: list[_State] = []  # since the last change
-        self._origin: tuple[weakref.ref[Any], int] | None = None
+        # The steps and the tensor's version when rows were put into a storage.
+        self._storages = weakref.WeakKeyDictionary[Any, tuple[int, int]]()
 
     @staticmethod
     def watch(module: nn.Module) -> None:
@@ -109,28 +111,32 @@ class SavedRows:
     def note_origin(self, weight: Tensor) -> None:
         """Takes the weight that becomes the table. The state dicts from before
         that moment share its memory."""
-        if type(weight) is nn.Parameter and not weight.is_inference():
-            memory = weakref.ref(weight.untyped_storage())
-            self._origin = memory, private.version(weight)
+        if type(weight) is nn.Parameter:
+            self._note_storage(weight, steps=-1)
 
     def check_unmixed(self, entries: Iterable[Any], was_resumed: bool) -> None:
         """Checks the rows of a state that shares its dense values with the
-        model. This finds the states from before the module's first run.
+        model. This also finds detached rows, and those from before the run.
 
         Raises:
             InvalidArgument: the table has changed since the rows were taken.
         """
         for entry in () if self._expects_load else entries:
-            copy = _find_copy(entry)
-            is_old = copy and copy.owner is self and copy.steps != self._steps
-            has_changed = self._steps or was_resumed
-            if is_old or (has_changed and self._is_origin(entry)):
+            if not _has_storage(entry):
+                continue
+            steps, version = self._storages.get(
+                entry.untyped_storage(), (0, -1)
+            )
+            is_old = max(steps, 0) < self._steps or (steps < 0 and was_resumed)
+            if is_old and version == private.version(entry):
                 raise invalid(self._old_copy(), _GET_AGAIN)
 
     def note_copy(self, entries: Iterable[Any]) -> None:
         self._is_current = True
         copy = _Copy(self, self._steps)
-        _copies.update((_identity(entry), copy) for entry in entries)
+        for entry in entries:
+            _copies[_identity(entry)] = copy
+            self._note_storage(entry, self._steps)
 
     def is_current(self, entry: Any) -> bool:
         """Whether this value of a state dict was made since the last step."""
@@ -177,12 +183,10 @@ class SavedRows:
         if lacks_rows and any(x.owner is self for x in list(_copies.values())):
             warn(f"{self._old_copy()}; {_GET_AGAIN}")
 
-    def _is_origin(self, entry: Any) -> bool:
-        if not self._origin or type(entry) is not Tensor or entry.is_sparse:
-            return False
-        memory, version = self._origin
-        is_shared = entry.untyped_storage() is memory()
-        return is_shared and private.version(entry) == version
+    def _note_storage(self, rows: Any, steps: int) -> None:
+        if _has_storage(rows):
+            known = steps, private.version(rows)
+            self._storages[rows.untyped_storage()] = known
 
     def _old_copy(self) -> str:
         return f"the model's state dict has an older copy of {self._name}"
@@ -191,6 +195,14 @@ class SavedRows:
 def is_stale(entry: Any) -> bool:
     """Whether this value of a state dict refuses every use."""
     return isinstance(entry, _Stale)
+
+
+def _has_storage(entry: Any) -> bool:
+    if not isinstance(entry, Tensor) or isinstance(entry, Virtual):
+        return False
+    return not (
+        sharded.is_sharded(entry) or entry.is_sparse or entry.is_inference()
+    )
 
 
 def _note_state(module: nn.Module, state: Any, prefix: str, _: Any) -> None:
