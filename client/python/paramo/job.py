@@ -124,9 +124,10 @@ class Job:
     def __enter__(self) -> Job:
         if self._cluster._job is not None:
             raise FailedPrecondition(
-                f"this cluster takes part in job {self._cluster._job.name!r}",
+                f"this connection takes part in job {self._cluster._job.name!r}",
                 action=f"join job {self.name}",
-                hint="end that one first, or connect once more")
+                hint="end that job or close() its optimizer first, or use "
+                     "another connection")
         self._cluster._core.await_coordinator(round(self._timeout * 1000))
         self._cluster._job = self
         return self

@@ -289,5 +289,6 @@ def check_connection(rows: Rows, cluster: Cluster) -> None:
         raise invalid(
             f"{rows.spec.declared} uses another connection",
             "pass the same cluster to module and optimizer, as in "
-            "paramo.torch.Embedding(..., cluster=cluster)",
+            "paramo.torch.Embedding(..., cluster=cluster). If distribute has "
+            "already converted the model, build the model again",
         )
