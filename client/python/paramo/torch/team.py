@@ -91,6 +91,11 @@ class Team:
         member = Link(self._cluster).shared
         return member is not None and member.is_rejoining
 
+    @property
+    def has_joined_late(self) -> bool:
+        """Whether it has taken its state from a group that was training."""
+        return False
+
     def may_have_started(self) -> bool:
         """Whether a peer can be past its setup while this worker is not."""
         return os.getenv("WORLD_SIZE", "1") != "1"

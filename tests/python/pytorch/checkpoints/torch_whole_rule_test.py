@@ -73,6 +73,11 @@ class Script:
         self.has_generator = choose.random() < 0.5
         self.checkpoint = None
 
+    @property
+    def loads_anyway(self):
+        """Many scripts load their checkpoint even if the cluster is whole."""
+        return self.choose.random() < 0.5
+
     def start(self, **options):
         model = Counts()
         own = model, torch.optim.SGD(model.parameters(), 1), self.cluster
@@ -94,11 +99,14 @@ class Script:
         return None
 
     def repair(self, model, optimizer):
+        loads = self.checkpoint and self.loads_anyway
         try:
             optimizer.checkpoint()
         except paramo.FailedPrecondition as error:
             assert self.placement in ("allreduce", "external")
             assert "load a checkpoint" in error.hint
+            loads = True
+        if loads:
             model.load_state_dict(self.checkpoint[0])
             optimizer.load_state_dict(copy.deepcopy(self.checkpoint[1]))
         self.save(model, optimizer, self.checkpoint is None)

@@ -166,9 +166,9 @@ def _of_a_late_optimizer(case):
         is_same_run = is_restart or case.label == "unlabelled"
         return OF_THE_OPTIMIZER if is_same_run else ".. FF S ."
     if case.family == "workers" and case.is_trained and _resumes(case):
-        # The position does not go back. A hybrid that continues its run takes
-        # moments only after weights that it recognizes as its own.
-        continues = case.placement == "hybrid" and case.label != "new"
-        is_ignored = continues and case.loads == "optimizer"
-        return ".. .. . F" if is_ignored else ".. FF . F"
+        if case.label == "new":  # its position does not go back
+            return ".. FF . F"
+        # A hybrid takes moments only after weights that it knows as its own.
+        if case.placement == "hybrid" and case.loads == "optimizer":
+            return ".. .. . F"
     return OF_THE_OPTIMIZER

@@ -177,7 +177,8 @@ def test_a_hybrid_takes_only_a_file_that_is_newer_than_its_save(
         ("servers", {"steps": 1, "has_read": True}, Stay.HAS_READ),
         ("servers", {"steps": 1, "peers_read": True}, Stay.PEERS_READ),
         ("replicate", {"steps": 3}, Source.CHECKPOINT),
-        ("replicate", {"steps": 1}, Stay.NOT_AHEAD),
+        ("replicate", {"steps": 1}, Source.CHECKPOINT),
+        ("replicate", {"steps": 1, "peers_read": True}, Stay.NOT_AHEAD),
         ("hybrid", {"steps": 3, "is_accepted": False}, Stay.TABLES_STAY),
     ],
 )

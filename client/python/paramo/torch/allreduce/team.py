@@ -65,6 +65,10 @@ class GroupTeam(Team):
     def is_leader(self) -> bool:
         return self.member.is_leader
 
+    @property
+    def has_joined_late(self) -> bool:
+        return self.member.is_late
+
     def awaits_setup(self) -> bool:
         return True
 

@@ -89,7 +89,8 @@ class PlainState(SavedState):
             epoch=found.epoch,
             data=Ledger.decode(found.data).kind,
             has_read=has_read,
-            peers_read=not team.load_together() and batches.peers_read(),
+            peers_read=team.has_joined_late
+            or (not team.load_together() and batches.peers_read()),
         )
 
     def load_moments(self, plan: StatePlan) -> None:
@@ -106,9 +107,6 @@ class PlainState(SavedState):
 
     def load_position(self, source: Source) -> None:
         assert self._position and self._batches
-        ledger = self._position.data
         if self._state.policy.owns_epoch:
             self._state.progress.assign(self._position)
-        else:
-            ledger = ledger or Ledger().encode()
-        self._batches.load(ledger)
+        self._batches.load(self._position.data or Ledger().encode())

@@ -29,10 +29,14 @@ _RATES = _MOMENTS | {
     Source.SCRIPT: "from the script",
     Source.EARLY: "from the optimizer, as the script has loaded or set it",
 }
+_EARLY_MOMENTS = {
+    Source.EARLY: "those that the optimizer had before the start, from a "
+    "checkpoint or its own steps"
+}
 _RESET = 'a new run= and existing="reset"'
 _STAYS = {
     Stay.NO_POSITION: "the optimizer's state has no position",
-    Stay.NOT_AHEAD: "it only moves forward with dense layers on the workers. "
+    Stay.NOT_AHEAD: "a new run or a joining worker cannot move it back. "
     f"To go back, load the checkpoint with {_RESET}",
     Stay.HAS_READ: "the load came after the first batch",
     Stay.PEERS_READ: "other workers are already training",
@@ -85,7 +89,7 @@ def describe(plan: StartPlan, steps: int, rates: Sequence[float]) -> str:
     lines = [
         f"paramo: {_subject(facts)} starts at step {steps}.{hint}",
         f"weights: {weights}",
-        f"moments: {_parts(facts, plan.moments, _MOMENTS)}",
+        f"moments: {_parts(facts, plan.moments, _MOMENTS | _EARLY_MOMENTS)}",
         f"position: {position}",
         f"learning rate: {rate}",
         *(f"note: {note}." for note in notes),

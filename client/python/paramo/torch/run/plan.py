@@ -319,12 +319,15 @@ def _plan_servers_state(state: LateState) -> StatePlan:
 
 
 def _plan_group_state(facts: Facts, state: LateState) -> StatePlan:
-    """The position goes back only where the run has no whole state."""
+    """The position goes back only at the start of a run that continues, and
+    only if all its workers start together."""
     accepted = state.is_accepted
     taken = StatePlan(accepted, accepted, True, Stay.NO_POSITION)
     if state.steps is None:
         return taken
-    is_repair = facts.is_mixed and not state.has_stepped
+    continues = facts.occasion is not Occasion.NEW and not state.peers_read
+    goes_back = continues and state.steps < state.model_steps
+    is_repair = (facts.is_mixed or goes_back) and not state.has_stepped
     if (state.steps > state.model_steps or is_repair) and accepted:
         holds_lanes = facts.kind is Kind.HYBRID and state.has_read
         if holds_lanes and state.data and not state.has_stepped:
