@@ -34,12 +34,14 @@ class Hashed(nn.Module):
         self.top = nn.Linear(10, 1)
         self.habit = habit
         self.calls = 0
+        self.history, self.cache = [], {}
         self.register_buffer("shift", torch.tensor(1), persistent=False)
 
     def forward(self, batch):
         self.habit(self, batch)
         keys = batch["ids"] * 7
         keys[:, 1:] += batch["ids"][:, :-1] + self.shift + self.calls
+        keys += len(self.history) + len(self.cache)
         keys %= torch.tensor(ROWS - 1).add_(1)
         rows = self.rows(keys).double().flatten(1)
         joined = torch.cat([rows.float(), self.bags(keys // 2)], 1)
@@ -98,6 +100,11 @@ def replaces_buffer(module, _):
     module.shift = module.shift + 1
 
 
+def fills_containers(module, _):
+    module.history.append(None)
+    module.cache[len(module.cache)] = None
+
+
 def replaces_entry(_, batch):
     batch["ids"] = batch["ids"] + 1
 
@@ -115,10 +122,19 @@ def test_the_call_finds_the_keys_and_leaves_no_trace(train, habit):
     assert not torch.nn.modules.module._global_forward_pre_hooks
 
 
-@pytest.mark.parametrize("habit", [counts_calls, replaces_buffer])
-def test_keys_that_follow_a_modules_state_only_cost_round_trips(train, habit):
+def through_method(model):
+    return {"lookups": lambda batch: model.forward(batch)}
+
+
+@pytest.mark.parametrize("options", [whole, through_method])
+@pytest.mark.parametrize(
+    "habit", [counts_calls, replaces_buffer, fills_containers]
+)
+def test_keys_that_follow_a_modules_state_only_cost_round_trips(
+    train, habit, options
+):
     with pytest.warns(remote.DifferenceWarning, match="lookups= must pass"):
-        found, waits = train(whole, habit)
+        found, waits = train(options, habit)
     torch.testing.assert_close(found, train(None, habit)[0])
     assert waits[-1] == 3
 

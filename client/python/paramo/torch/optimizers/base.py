@@ -194,8 +194,9 @@ class RunOptimizer(torch.optim.Optimizer):
                 record their ids. The call ends before it would use a dense
                 parameter, a table's weight or output, PyTorch's random numbers,
                 or a module of DDP, FSDP2 or `torch.compile`, or change a buffer
-                or the batch in place. Attributes that it sets on the called
-                modules are restored; it must change no other Python object.
+                or the batch in place. The attributes of the model's modules
+                are restored, with the entries of lists and dicts; the function
+                must change no other Python object.
 
         Raises:
             InvalidArgument: `staleness` is not an integer from 0 to 16, or both
@@ -203,8 +204,15 @@ class RunOptimizer(torch.optim.Optimizer):
                 call of `lookups` is ended before it has reached a table.
         """
         pipeline = self._paramo_run.pipeline
+        model = self._paramo_run.state.model
         return prefetched(
-            pipeline.cluster, pipeline.steps, loader, staleness, keys, lookups
+            pipeline.cluster,
+            pipeline.steps,
+            loader,
+            staleness,
+            keys,
+            lookups,
+            model.module if model else None,
         )
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]

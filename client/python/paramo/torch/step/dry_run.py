@@ -36,6 +36,9 @@ _HINT = (
     "table. If the keys need more than that, name them with keys="
 )
 
+# PyTorch's own attributes of a module, such as its hooks, without its tensors.
+_UNPROTECTED = vars(nn.Module()).keys() - private.TENSOR_DICTS
+
 # A run changes settings of the whole process, and then restores them.
 _lock = threading.RLock()
 
@@ -48,10 +51,16 @@ running = _Running()
 
 
 class DryRun:
-    """Runs the function of `lookups=` on the batches of one pass."""
+    """Runs the function of `lookups=` on the batches of one pass.
 
-    def __init__(self, function: LookupsOf) -> None:
+    Args:
+        model: the function may call any method of its modules, which no hook
+            would see.
+    """
+
+    def __init__(self, function: LookupsOf, model: nn.Module | None) -> None:
         self._function = function
+        self._model = model
         self._has_reached_table = False
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
@@ -66,6 +75,9 @@ class DryRun:
         # The function may replace the entries of its batch.
         own = private.tree_map_only(object, _shallow_copy, batch)
         with recorder.recording(), contextlib.suppress(_Ended):
+            for root in self._model, getattr(self._function, "__self__", None):
+                if isinstance(root, nn.Module):
+                    recorder.protect(root.modules())
             self._function(own)
         self._has_reached_table |= bool(recorder.inputs)
         if recorder.end and not self._has_reached_table:
@@ -81,6 +93,7 @@ class _Ended(Exception):
 
 class _Operator(NamedTuple):
     is_view: bool
+    is_pointwise: bool
     writes: bool
     end: str | None  # why no dry run may use it
 
@@ -99,11 +112,14 @@ class Recorder(private.TorchDispatchMode):
         self.end: str | None = None
         self._made: set[Any] = set()  # the storages that the run may write
         self._outputs: set[Any] = set()  # those of tables, without values
-        self._undo = contextlib.ExitStack()
+        self._protected: set[nn.Module] = set()
+        # The containers of those modules, each with a copy.
+        self._held: list[tuple[Any, Any]] = []
 
     @contextlib.contextmanager
     def recording(self) -> Iterator[None]:
-        with _lock, self._undo as undo:
+        with _lock, contextlib.ExitStack() as undo:
+            undo.callback(_restore, self._held)
             undo.callback(random.setstate, random.getstate())
             undo.callback(np.random.set_state, np.random.get_state(False))
             # A compiled graph would hide its operators.
@@ -113,6 +129,18 @@ class Recorder(private.TorchDispatchMode):
             running.recorder = self
             with torch.no_grad(), self:
                 yield
+
+    def protect(self, modules: Iterable[nn.Module]) -> None:
+        """Restores their attributes after the run, and the entries of those
+        that are lists or dicts."""
+        for module in set(modules) - self._protected:
+            self._protected.add(module)
+            own = vars(module)
+            self._held += [
+                (x, list(x) if isinstance(x, list) else dict(x))
+                for x in (own, *map(own.get, own.keys() - _UNPROTECTED))
+                if isinstance(x, (dict, list))
+            ]
 
     def look_up(
         self,
@@ -138,6 +166,7 @@ class Recorder(private.TorchDispatchMode):
         operator = _describe(func)
         if operator.end:
             self._stop(operator.end)
+        uses_output = False
         for tensor in _tensors((*args, *kwargs.values())):
             if isinstance(tensor, Virtual):
                 self._stop("uses a table's weight")
@@ -148,15 +177,21 @@ class Recorder(private.TorchDispatchMode):
                     dtype = kwargs.get("dtype") or tensor.dtype
                     device = kwargs.get("device") or tensor.device
                     return self._output(tensor.shape, dtype, device)
-                if not operator.is_view:
+                # An embedding's own `forward` may scale its rows.
+                is_scaled = operator.is_pointwise and tensor.is_floating_point()
+                if not (operator.is_view or is_scaled):
                     self._stop("uses a table's output")
+                uses_output = True
         if operator.writes:
             changed = _tensors(written(func, args, kwargs))
             if not self._made.issuperset(map(_storage, changed)):
                 self._stop("changes a buffer or the batch in place")
         result = func(*args, **kwargs)
         if not operator.is_view:
-            self._made.update(map(_storage, _tensors([result])))
+            made = set(map(_storage, _tensors([result])))
+            self._made |= made
+            if uses_output:
+                self._outputs |= made
         return result
 
     def _enter(self, module: nn.Module, _: Any) -> None:
@@ -169,10 +204,7 @@ class Recorder(private.TorchDispatchMode):
             or hasattr(module, private.COMPILED)
         ):
             self._stop(f"calls the wrapped module {type(module).__name__}")
-        own = vars(module)
-        for held in (own, *(own[x] for x in private.TENSOR_DICTS)):
-            if isinstance(held, dict):  # a scripted module's are not
-                self._undo.callback(_restore, held, dict(held))
+        self.protect([module])
 
     def _output(
         self, shape: tuple[int, ...], dtype: torch.dtype, device: torch.device
@@ -195,7 +227,8 @@ def _describe(func: Any) -> _Operator:
         end = "communicates with other ranks"
     # `torch.tensor` presents its new tensor as a view.
     is_view = func.is_view and func is not aten.lift_fresh.default
-    return _Operator(is_view, func._schema.is_mutable, end)
+    is_pointwise = torch.Tag.pointwise in func.tags
+    return _Operator(is_view, is_pointwise, func._schema.is_mutable, end)
 
 
 def _tensors(values: Iterable[Any]) -> Iterator[Tensor]:
@@ -217,7 +250,13 @@ def _shallow_copy(value: object) -> object:
     return value if isinstance(value, Tensor) else copy.copy(value)
 
 
-def _restore(held: dict[str, Any], before: dict[str, Any]) -> None:
-    for name in held.keys() - before.keys():
-        del held[name]
-    held.update(before)
+def _restore(containers: Iterable[tuple[Any, Any]]) -> None:
+    for held, before in containers:
+        if isinstance(held, list):
+            held[:] = before
+            continue
+        for name in held.keys() - before.keys():
+            del held[name]
+        for name, value in before.items():
+            if held.get(name, before) is not value:  # it may be read-only
+                held[name] = value

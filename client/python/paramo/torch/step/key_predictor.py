@@ -19,7 +19,7 @@ from paramo.torch.batch.table_batch import TableBatch
 from paramo.torch.messages import invalid
 from paramo.torch.step import batch_tensors, key_sources
 from paramo.torch.step.batch_tensors import Named
-from paramo.torch.step.dry_run import DryRun, LookupsOf
+from paramo.torch.step.dry_run import DryRun
 from paramo.torch.step.expected import Expected, Items, Key
 from paramo.torch.step.key_sources import Constant, KeySource
 from paramo.torch.step.misses import Misses
@@ -66,7 +66,7 @@ class KeyPredictor:
     """
 
     def __init__(
-        self, cluster: Cluster, keys: KeysOf | None, lookups: LookupsOf | None
+        self, cluster: Cluster, keys: KeysOf | None, lookups: DryRun | None
     ) -> None:
         self._cluster = Link(cluster).native
         self.native = _core.Lookahead(self._cluster)
@@ -78,7 +78,7 @@ class KeyPredictor:
             self._inputs = lambda batch: list(_named_inputs(keys(batch)))
             advice = "keys= returns other ids than the model passes"
         elif lookups is not None:
-            self._inputs = DryRun(lookups).inputs
+            self._inputs = lookups.inputs
             advice = _LOOKUPS_ADVICE
         self.takes_lists = False
         # The current batch, and then those that the loop has taken with it.

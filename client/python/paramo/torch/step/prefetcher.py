@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
+from torch import nn
+
 from paramo import _core
 from paramo.cluster import Cluster
 from paramo.internal import Link, fed_shards
@@ -20,6 +22,7 @@ from paramo.torch.batch.table_batch import TableBatch
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
 from paramo.torch.step import accelerated
+from paramo.torch.step.dry_run import DryRun
 from paramo.torch.step.dry_run import LookupsOf as LookupsOf
 from paramo.torch.step.key_predictor import (
     KEYS_HINT,
@@ -117,6 +120,7 @@ def prefetched(
     staleness: int,
     keys: KeysOf | None,
     lookups: LookupsOf | None,
+    model: nn.Module | None,
 ) -> PrefetchedLoader[T]:
     """Implements an optimizer's `prefetch`."""
     if type(staleness) is not int or not 0 <= staleness <= 16:
@@ -133,7 +137,8 @@ def prefetched(
         )
 
     def start(batches: Iterable[Any]) -> Prefetcher:
-        predictor = KeyPredictor(cluster, keys, lookups)
+        dry_run = None if lookups is None else DryRun(lookups, model)
+        predictor = KeyPredictor(cluster, keys, dry_run)
         return Prefetcher(cluster, steps, batches, staleness, predictor)
 
     return PrefetchedLoader(loader, start)
