@@ -18,6 +18,7 @@ from paramo.torch import private
 from paramo.torch.messages import check_count
 from paramo.torch.pretrained.loading import PretrainedLoads
 from paramo.torch.table import selection
+from paramo.torch.table.initial import resizing
 from paramo.torch.table.initial.built import BuiltTensor, record_of
 from paramo.torch.table.initial.built_rows import BuiltRows
 from paramo.torch.table.initial.distribution import Distribution
@@ -37,8 +38,9 @@ def building(min_bytes: int = 64 << 20) -> Iterator[None]:
     lacks the option "init". An embedding that gets real values for all rows, or
     that cannot be a table, is allocated.
 
-    An unallocated weight takes no random numbers, so a seed gives the other
-    layers different values than it does without the block.
+    `torch.manual_seed` decides the rows of a new table, as of the worker that
+    creates the table. Each draw of an unallocated weight takes only one random
+    number, so the other layers get different values than without the block.
 
     Args:
         min_bytes: the size of the smallest weight to leave unallocated. An
@@ -72,7 +74,7 @@ class _Block:
 
     def rows_for(self, module: Any, given: dict[str, Any]) -> BuiltRows | None:
         """Takes a constructor's arguments; None leaves the module alone."""
-        if given.get("_weight") is not None or selection.has_forward(module):
+        if given.get("_weight") is not None:
             return None
         device = given.get("device")
         like = torch.empty(0, dtype=given.get("dtype"), device=device)
@@ -83,6 +85,7 @@ class _Block:
             return None
         self._built.add(module)
         self.loads.watch()
+        resizing.watch(self.loads)
         return BuiltRows((count, dim), like.dtype, like.device)
 
     def finish(self) -> None:
@@ -149,18 +152,21 @@ def _construct(plain: Any, module: Any, *args: Any, **kwargs: Any) -> None:
         return
     call.arguments["_weight"] = rows.tensor()
     plain(*call.args, **call.kwargs)
-    module.reset_parameters()
+    is_meta = torch.empty(0).is_meta  # that device takes no random numbers
+    with torch.random.fork_rng([], enabled=is_meta):
+        module.reset_parameters()
     rows.writes = 0
-    if torch.empty(0).is_meta:  # Transformers then skips its initialization
+    if is_meta:  # Transformers then skips its initialization
         rows.forget('its construction under torch.device("meta")')
 
 
 def _truncated_normal(
-    plain: Any, tensor: Tensor, *args: Any, **kwargs: Any
+    plain: Any, tensor: Any, *args: Any, **kwargs: Any
 ) -> Any:
     if not _is_large(tensor):
         return plain(tensor, *args, **kwargs)
     new = Distribution.normal(*map(float, args[:4]))
+    tensor.source.take_seed(new, kwargs.get("generator"))
     return _replace(tensor, new, "trunc_normal_")
 
 
@@ -180,11 +186,13 @@ def _replace(tensor: Any, new: Distribution | None, cause: str) -> Any:
 
 
 def _allocate_if_tied(module: nn.Module, name: str, parameter: Any) -> None:
-    """A tied weight cannot be a table, and wrappers such as FSDP2 need its
-    values before `distribute`."""
+    """A weight that is tied to another kind of layer cannot be a table, and
+    wrappers such as FSDP2 need its values before `distribute`."""
     rows = record_of(parameter)
     if rows is None or getattr(module, name, None) is parameter:
         return
-    if rows.is_registered and rows.distribution and rows.files is None:
+    is_shared = selection.is_embedding_weight(module, name)
+    is_tied = rows.is_registered and not is_shared
+    if is_tied and rows.distribution and rows.files is None:
         parameter.allocate()
     rows.is_registered = True

@@ -147,8 +147,9 @@ def distribute(
     By default an `nn.Embedding` or `nn.EmbeddingBag` becomes a table if it is
     sparse, or if the optimizer leaves unused rows alone. One that `building`
     has left unallocated, or that is on the meta device, does under any
-    optimizer. Other embeddings, and all with tied weights, hooks or options
-    that tables lack, stay dense parameters.
+    optimizer. Other embeddings stay dense parameters, and so do all that are
+    tied to another kind of layer, or have hooks or options that tables lack.
+    Embeddings that share a weight share one table, under the first one's name.
 
     The meta device keeps no record of an initialization. A new table from it
     therefore needs the option "init" or TorchRec's `init_fn`. A dense layer on
@@ -161,9 +162,10 @@ def distribute(
     `to_empty` would discard the dense values, and before this call it would
     allocate the embeddings.
 
-    A subclass that keeps `forward` converts too, and keeps its class, methods
-    and other parameters. If the cluster has it as a dense parameter, it stays
-    one.
+    A subclass converts too, and keeps its class, methods and other parameters.
+    In its own `forward`, `super().forward`, `F.embedding` and an index of ids
+    are lookups of the table. If the cluster has a subclass or a shared
+    embedding as a dense parameter, it stays one.
 
     A table rejects a checkpoint of another size. Its ids may be jagged nested
     tensors wherever `torch.nn` accepts them. 16-bit storage does not change the
@@ -287,6 +289,7 @@ def distribute(
     unplaced = list(filter(is_unplaced, weights))
     held = {p for group in optimizer.param_groups for p in group["params"]}
     set_deferring(model, held, defer)
+    sharers = selection.sharers(model)
     for path, module in selection.embeddings(model):
         if reasons[module] is not None:
             continue
@@ -305,7 +308,12 @@ def distribute(
         starts_empty = per_table.choose_init(module, extra)
         with released(module.weight):
             rows = to_table(
-                module, defer, cluster=cluster, name=names[module], **extra
+                module,
+                defer,
+                sharers[module],
+                cluster=cluster,
+                name=names[module],
+                **extra,
             )
         notice = None
         if module in configs and "storage" not in extra:

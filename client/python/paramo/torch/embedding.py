@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterable
 from typing import Any, cast
 
 import numpy as np
@@ -19,6 +20,7 @@ from paramo.torch.batch.inputs import check_keys, make_call
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.names import digest, table_name
 from paramo.torch.registry import registry
+from paramo.torch.step import own_forward
 from paramo.torch.step.dry_run import running
 from paramo.torch.step.module import TableModule
 from paramo.torch.step.reads import reads
@@ -210,7 +212,7 @@ class _SingleTable(TableModule):
     def __setattr__(self, name: str, value: Any) -> None:
         if name in ("max_norm", "scale_grad_by_freq"):
             _refuse_row_options(bool(value))
-        if name == "weight":
+        if name == "weight" and value is not self._rows.gradient.handle:
             raise _replaced()
         super().__setattr__(name, value)
 
@@ -233,6 +235,15 @@ class _SingleTable(TableModule):
         ):
             check(rows)
         return rows
+
+    def _embed(self, ids: Tensor, padding_idx: int | None) -> Tensor:
+        if self._served:
+            return cast(Tensor, self._served.embed(ids))
+        self._begin_call(ids)
+        pooling = None, padding_idx, False
+        if ids.is_nested:
+            return jagged.embed(ids, functools.partial(self._look_up, pooling))
+        return self._look_up(pooling, ids)
 
     def _look_up(
         self,
@@ -313,15 +324,7 @@ class Embedding(_SingleTable, nn.Embedding):
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def forward(self, input: Tensor) -> Tensor:
         """Returns [..., dim] for integer keys of any shape, or nested ones."""
-        if self._served:
-            return cast(Tensor, self._served.embed(input))
-        self._begin_call(input)
-        if input.is_nested:
-            return jagged.embed(input, self._embed)
-        return self._embed(input)
-
-    def _embed(self, ids: Tensor) -> Tensor:
-        return self._look_up((None, self.padding_idx, False), ids)
+        return self._embed(input, self.padding_idx)
 
 
 class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
@@ -384,8 +387,14 @@ class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
         return self._look_up(pooling, input, offsets, per_sample_weights)
 
 
-def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
-    """Changes the objects themselves, so that references stay valid."""
+def to_table(
+    module: Any, defer: bool = True, sharers: Iterable[Any] = (), **options: Any
+) -> Rows:
+    """Changes the objects themselves, so that references stay valid.
+
+    Args:
+        sharers: the model's later embeddings that have the same weight.
+    """
     is_bag = isinstance(module, nn.EmbeddingBag)
     if is_bag:
         options.update(
@@ -404,9 +413,11 @@ def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
     )
     rows = table._rows
     rows.take_over(weight)
-    classes: Any = type(module), type(table)
-    module.__class__ = _table_class(*classes)
-    vars(module).update(vars(table) | vars(module), _defers=defer)
+    for each in module, *sharers:
+        kind: Any = type(each)
+        each.__class__ = _table_class(kind)
+        vars(each).update(vars(table) | vars(each), _defers=defer)
+        each._is_sharer = each is not module
     return rows
 
 
@@ -420,12 +431,12 @@ def set_deferring(model: nn.Module, weights: set[Tensor], defer: bool) -> None:
 
 
 @functools.cache
-def _table_class(own: Any, table: Any) -> Any:
+def _table_class(own: Any) -> Any:
     """Returns a class with a subclass's methods, whose `super()` is a table."""
+    table = EmbeddingBag if issubclass(own, nn.EmbeddingBag) else Embedding
     if own in (nn.Embedding, nn.EmbeddingBag):
         return table
-    return type(own)(
-        own.__name__,
-        (own, table),
-        {"__module__": own.__module__, "__qualname__": own.__qualname__},
-    )
+    members = {"__module__": own.__module__, "__qualname__": own.__qualname__}
+    if own.forward not in (nn.Embedding.forward, nn.EmbeddingBag.forward):
+        members["forward"] = own_forward.with_lookups(own.forward)
+    return type(own)(own.__name__, (own, table), members)

@@ -88,8 +88,9 @@ def needs_distribute(message: str) -> InvalidArgument:
     return invalid(
         message,
         "train with the result of paramo.torch.distribute(model, optimizer), "
-        'with dense="external" under DistributedDataParallel. If the table '
-        "must not train, call requires_grad_(False) on its module",
+        'with dense="external" under DistributedDataParallel. Give a '
+        "framework's Trainer that optimizer, or it creates another. If the "
+        "table must not train, call requires_grad_(False) on its module",
     )
 
 

@@ -384,11 +384,11 @@ def test_pretrained_rows_are_not_lost_before_the_start(start, base):
 def test_pretrained_rows_are_not_lost_in_a_copy(tmp_path):
     Plain.from_config(llama()).save_pretrained(tmp_path)
     model = load(tmp_path, min_bytes=0)
-    refused = pytest.raises(paramo.InvalidArgument, match="pretrained")
-    with refused, remote.building(min_bytes=0):
-        model.resize_token_embeddings(
-            model.config.vocab_size + 8, mean_resizing=False
-        )
+    weight = model.get_input_embeddings().weight
+    with remote.building(min_bytes=0):
+        other = torch.nn.Embedding(*weight.shape)
+    with pytest.raises(paramo.InvalidArgument, match="pretrained"):
+        other.weight.data.copy_(weight)
 
 
 def test_a_smaller_table_is_not_resumed(start, base):

@@ -230,20 +230,15 @@ def test_pretrained_rows_reach_the_table(start):
 
 
 def test_an_embedding_that_is_no_table_is_allocated(start):
-    class Scaled(nn.Embedding):
-        def forward(self, ids):
-            return 2 * super().forward(ids)
-
     with building():
         model = Model()
-        model.scaled = Scaled(ROWS, DIM)
         model.few = nn.Embedding(5, DIM)
         model.tied, model.later, model.left_out = (
             Model().items for _ in range(3)
         )
         model.head = nn.Linear(DIM, ROWS)
         model.head.weight = model.tied.weight
-    for module in model.scaled, model.few, model.tied:
+    for module in model.few, model.tied:
         assert type(module.weight) is nn.Parameter
     model.other_head = nn.Linear(DIM, ROWS)
     model.other_head.weight = model.later.weight
@@ -280,6 +275,72 @@ def test_one_worker_announces_the_initializer(address, name, capsys):
     models = built(), built()
     run_workers(address, 2, work)
     assert capsys.readouterr().err.count("start from Normal(0.02)") == 1
+
+
+@pytest.mark.parametrize("write", ["default", "trunc_normal_", "scaled"])
+def test_the_seed_of_pytorch_decides_the_rows(start, cluster, write):
+    def first_rows(seed):
+        if seed:
+            torch.manual_seed(seed)
+        with building():
+            model = nn.Embedding(ROWS, DIM)
+            REPRODUCIBLE[write](model.weight)
+        with start(model, existing="reset"):
+            return model.weight.detach().clone()
+
+    first = first_rows(1)
+    count = len(cluster.tables())
+    assert first.ne(first_rows(None)).all()
+    assert first.ne(first_rows(2)).all()
+    assert first.equal(first_rows(1))
+    assert len(cluster.tables()) == count
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+def test_workers_with_other_seeds_share_the_first_rows(address, name, dense):
+    def work(run, cluster, number):
+        model = models[number]
+        plain = optim.SGD(model.parameters(), 0.1)
+        options = {"dense": dense, "sync": paramo.BSP(), "workers": 2}
+        options["run"] = run
+        with remote.distribute(
+            model, plain, cluster, name=name, existing="resume", **options
+        ) as optimizer:
+            rows = model.items(torch.arange(4, 9)).detach().clone()
+            model(torch.tensor(3)).backward()
+            optimizer.step()
+        return rows
+
+    found = []
+    for run in "first", "second":
+        models = built(), built()
+        found += run_workers(address, 2, partial(work, run))
+    assert all(map(found[0].equal, found))
+
+
+@pytest.mark.parametrize("has_snapshots", [False, True])
+@pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
+def test_a_checkpoint_brings_the_seed_of_its_untrained_rows(
+    start, tmp_path, dense, has_snapshots
+):
+    options = {"snapshots": str(tmp_path)} if has_snapshots else {}
+    start = partial(start, dense=dense, table_options=options, existing="reset")
+    ids = torch.tensor([1, 3, 4, HUGE - 1])
+
+    def train(model, optimizer):
+        optimizer.zero_grad()
+        model(torch.tensor(3)).backward()
+        optimizer.step()
+        return model.items(ids).detach().clone()
+
+    with start(model := built(rows=HUGE), run="first") as optimizer:
+        train(model, optimizer)
+        saved = copy.deepcopy((model.state_dict(), optimizer.state_dict()))
+        expected = train(model, optimizer)
+    with start(model := built(rows=HUGE), run="second") as optimizer:
+        model.load_state_dict(saved[0])
+        optimizer.load_state_dict(saved[1])
+        torch.testing.assert_close(train(model, optimizer), expected)
 
 
 def test_the_meta_device_within_the_block(start):

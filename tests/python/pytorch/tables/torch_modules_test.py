@@ -144,15 +144,12 @@ def test_a_meta_subclass_keeps_its_initial_scale(cluster, name):
 
 
 def test_other_subclasses_stay_dense(cluster):
-    class Doubled(nn.Embedding):
-        def forward(self, ids):
-            return 2 * self.weight[ids]
-
     class Clustered(nn.Embedding):
         cluster = 3
 
     normalized = nn.utils.parametrizations.weight_norm(nn.Embedding(5, 2))
-    for module, reason in ((Doubled(5, 2), "own forward"),
+    quantized = nn.Embedding(5, 2).to(torch.float8_e4m3fn)
+    for module, reason in ((quantized, "the type torch.float8"),
                            (Clustered(5, 2), "attribute 'cluster'"),
                            (normalized, "not an ordinary parameter")):
         with pytest.raises(paramo.InvalidArgument, match=reason):

@@ -77,8 +77,8 @@ class Layout:
         if not self.pushing_stages:
             raise invalid(
                 'the model has no table, so dense="external" has nothing to do',
-                "name its large embeddings in tables=. If none can be a table, "
-                'as when they are tied, pass dense="servers"',
+                "name its large embeddings in tables=; an error then explains "
+                'any that cannot be a table. Or pass dense="servers"',
             )
         indices = self._number_workers()
         self.workers: list[Group] = [

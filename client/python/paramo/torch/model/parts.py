@@ -55,7 +55,8 @@ class DenseTensors(Mapping[str, Tensor]):
 
 
 class Parts:
-    """A tied parameter has its first name. Wrappers add nothing to names.
+    """A tied parameter or table has its first name. Wrappers add nothing to
+    names.
 
     Attributes:
         tensors: the dense parameters and the buffers.
@@ -73,13 +74,14 @@ class Parts:
         self.buffers = [
             name for name, x in self.tensors.items() if x not in self.names
         ]
-        self.tables: dict[str, Rows] = {}
         plain = selection.plain_names(model)
         self.extra = ExtraState(model, plain)
+        names: dict[Rows, str] = {}
         for path, module in model.named_modules():
             if isinstance(module, TableModule):
                 name = f"{plain[path]}.weight".lstrip(".")
-                self.tables[name] = module._rows
+                names.setdefault(module._rows, name)
+        self.tables = {name: rows for rows, name in names.items()}
 
     def dense(self) -> Iterator[tuple[str, Tensor]]:
         """Yields the dense parameters and the buffers."""

@@ -55,6 +55,10 @@ class RunRole(Role):
     def steps(self) -> int:
         return self._progress.steps
 
+    def is_untrained(self) -> bool:
+        is_new = self._steps_at_start == 0
+        return is_new and bool(self._loops_before_first_step())
+
     def begin(self, has_peers: bool) -> None:
         """Opens the role, at the end of the start."""
         self._steps_at_start = self.steps

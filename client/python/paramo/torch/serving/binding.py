@@ -130,10 +130,16 @@ class Binding:
         weights |= {x.gradient.handle for x in self.rows.values()}
         meta.materialize(self._module, weights)
         meta.allocate_built(self._module, weights)
+        sharers = selection.sharers(self._module)
         for key, module in chosen.items():
             name = first.tables[key].table.name
             with released(module.weight):
-                to_table(module, cluster=self._cluster, name=name)
+                to_table(
+                    module,
+                    sharers=sharers[module],
+                    cluster=self._cluster,
+                    name=name,
+                )
         self._parts = Parts(self._module)
         self._convertible = {}
 

@@ -45,7 +45,9 @@ def load_locally(
     """
     layout = _Layout(module)
     saved = layout.select(checkpoint_files.open_checkpoint(checkpoint), prefix)
-    known = set(layout.parts.tensors).union(*map(layout.keys_of, layout.names))
+    known = {*layout.parts.tensors, *layout.names}
+    for path in selection.embedding_names(module).values():  # shared ones too
+        known.update(f"{path}.{key}".lstrip(".") for key in ENTRIES)
     known |= set(filter(extra_state.is_key, saved))
     if strict and (extra := sorted(saved.keys() - known)):
         raise refusal(

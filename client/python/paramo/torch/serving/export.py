@@ -8,9 +8,11 @@ import copy
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import torch
 from torch import Tensor, nn
 
 from paramo.errors import FailedPrecondition
+from paramo.torch.embedding import Embedding, EmbeddingBag
 from paramo.torch.serving.calls import GuardedMethod
 from paramo.torch.serving.request import Recorded, Request
 from paramo.torch.serving.source import refusal
@@ -18,6 +20,7 @@ from paramo.torch.serving.tables import ServedTables
 from paramo.torch.step.module import TableModule
 from paramo.torch.table.weight import TableWeight
 
+_PLAIN_FORWARDS = Embedding.forward, EmbeddingBag.forward
 # The rows that the running `DensePart` has not used yet, with their tables.
 _given: contextvars.ContextVar[Iterator[tuple[str, Tensor]]] = (
     contextvars.ContextVar("paramo.rows")
@@ -124,6 +127,12 @@ def _copy_without_tables(model: nn.Module, memo: dict[int, Any]) -> nn.Module:
         state.update(_rows=None, _parameters=_dense_items(module._parameters))
         other = memo[id(module)]
         vars(other).update(copy.deepcopy(state, memo))
+        # A subclass's `forward` may index the weight, or read its dtype.
+        if type(module).forward not in _PLAIN_FORWARDS:
+            weight: Any = module.weight
+            vars(other)["weight"] = torch.empty(
+                weight.shape, dtype=weight.dtype, device="meta"
+            )
         other._served = _GivenRows(other, module._served.name)
     return copy.deepcopy(model, memo)
 

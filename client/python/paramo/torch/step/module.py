@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import torch
-from torch import nn
+from torch import Tensor, nn
 
 from paramo.cluster import Cluster
 from paramo.torch import assumptions, callers, foreign, private
@@ -32,6 +32,7 @@ class TableModule(nn.Module):
     # Takes the lookups of an attached module; see serving/tables.py.
     _served: Any = None
     _saves_rows = True  # in a state dict
+    _is_sharer = False  # an earlier module of its model has the same `_rows`
 
     def __init__(self, cluster: Cluster) -> None:
         nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
@@ -107,10 +108,25 @@ class TableModule(nn.Module):
     def _save_to_state_dict(
         self, destination: Any, prefix: str, keep_vars: bool = False
     ) -> None:
-        if self._saves_rows:
+        if self._saves_rows and not self._repeat_weight(destination, prefix):
             self._save_tables(destination, prefix)
         with self._without_tables():
             nn.Module._save_to_state_dict(self, destination, prefix, keep_vars)
+
+    def _repeat_weight(self, destination: Any, prefix: str) -> bool:
+        """As in PyTorch, the entries of a shared weight have one memory.
+        Returns False unless `destination` already has all rows."""
+        is_own = self._rows.checks.saved_rows.is_current
+        for key, entry in destination.items() if self._is_sharer else ():
+            path, _, name = key.rpartition(".")
+            if name == "weight" and type(entry) is Tensor and is_own(entry):
+                destination[prefix + name] = entry
+                metadata = getattr(destination, "_metadata", {})
+                if name in metadata.get(path, ()):
+                    own = metadata.setdefault(prefix[:-1], {})
+                    own[name] = metadata[path][name]
+                return True
+        return False
 
     def _save_tables(self, destination: Any, prefix: str) -> None:
         rows = self._rows

@@ -8,6 +8,7 @@ from torch import Tensor
 from paramo.table import Table
 from paramo.torch.table.checkpoints.saved_table import PendingRows
 from paramo.torch.table.gradients.accumulate import Sparse
+from paramo.torch.table.initial.resized_files import ResizedFiles
 from paramo.torch.table.initial.row_files import RowFiles
 from paramo.torch.table.rules.translate import key_array
 
@@ -29,7 +30,7 @@ class LocalRows:
     def __init__(self) -> None:
         self.staged: Sparse | None = None
         self.pending: PendingRows | None = None
-        self.files: RowFiles | None = None
+        self.files: RowFiles | ResizedFiles | None = None
         self.padding: tuple[int, Tensor] | None = None
         self.is_whole = False
         self._table: Table | None = None
@@ -38,7 +39,7 @@ class LocalRows:
     def clear(self) -> None:
         self.staged = self.pending = self.files = None
 
-    def start_from(self, files: RowFiles) -> None:
+    def start_from(self, files: RowFiles | ResizedFiles) -> None:
         """The files have all rows, also that of `padding_idx`."""
         self.staged = self.padding = None
         self.files = files

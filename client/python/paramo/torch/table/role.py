@@ -36,6 +36,10 @@ class Role:
         """The model's step."""
         return 0
 
+    def is_untrained(self) -> bool:
+        """Whether the model is known to have taken no step in this cluster."""
+        return False
+
     def origin(self) -> Origin | None:
         """Returns what a checkpoint records about the run that saves it."""
         return None

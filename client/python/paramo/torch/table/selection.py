@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import warnings
-from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from fnmatch import fnmatchcase
-from typing import Any
+from typing import Any, NamedTuple
 
+import torch
 from torch import Tensor, nn, optim
 
 from paramo.torch import private
@@ -20,15 +20,31 @@ Tables = str | nn.Module | Iterable[str | nn.Module]
 
 _WARN_BYTES = 1 << 20
 _HIDES_CHILD = "_paramo_hides_child"
-_HAS_HOOKS = "it has hooks"
-_HOOK_LATER = (
-    "add hooks after distribute, also those of gradient_checkpointing_enable "
-    "and activation_checkpointing_enable; or, for a dense parameter in memory, "
-    "pass tables= without this embedding"
-)
+_FLOATS = torch.float16, torch.bfloat16, torch.float32, torch.float64
 _PLAIN = (nn.Embedding, nn.EmbeddingBag)
 # A table adds these to its module.
 _TABLE_ATTRIBUTES = ("cluster", "flush", "_embed", "_look_up", "_settle")
+
+
+class _Obstacle(NamedTuple):
+    """Says why an embedding cannot be a table, and how it could become one."""
+
+    reason: str
+    remedy: str = ""
+
+    def refusal(self, name: str) -> Exception:
+        dense = "pass tables= without it, for a dense parameter in memory"
+        return invalid(
+            f"{name!r} cannot be a table, because {self.reason}",
+            f"{self.remedy}; or {dense}" if self.remedy else dense,
+        )
+
+
+_HAS_HOOKS = _Obstacle(
+    "it has hooks",
+    "add hooks after distribute, also those of gradient_checkpointing_enable "
+    "and activation_checkpointing_enable",
+)
 
 
 def plain_names(model: nn.Module) -> dict[str, str]:
@@ -83,31 +99,72 @@ def embedding_names(model: nn.Module) -> dict[Any, str]:
     }
 
 
-def embeddings(model: nn.Module) -> Iterator[tuple[str, Any]]:
-    """Yields the embeddings that are not tables, by their names."""
-    for path, module in list(model.named_modules()):
+def sharers(model: nn.Module) -> dict[Any, list[Any]]:
+    """Maps the first embedding of each weight to the later ones. Leaves out
+    the tables."""
+    groups: dict[object, list[Any]] = {}
+    for module in model.modules():
         if isinstance(module, _PLAIN) and not hasattr(module, "_rows"):
-            yield path, module
+            weight = _parameter_of(module)
+            key = module if weight is None else weight
+            groups.setdefault(key, []).append(module)
+    return {first: later for first, *later in groups.values()}
 
 
-def has_forward(module: nn.Module) -> bool:
-    """Whether an embedding's class has its own `forward`."""
-    return all(type(module).forward is not x.forward for x in _PLAIN)
+def embeddings(model: nn.Module) -> list[tuple[str, Any]]:
+    """Returns the keys of `sharers`, with their names."""
+    firsts = sharers(model)
+    return [(path, x) for path, x in model.named_modules() if x in firsts]
 
 
-def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
-    """Returns the reason why an embedding cannot be a table, if it has one."""
-    if has_forward(module):
-        return f"{type(module).__name__} has its own forward"
-    weight: Any = dict(module.named_parameters(recurse=False)).get("weight")
+def is_embedding_weight(module: nn.Module, name: str) -> bool:
+    return name == "weight" and isinstance(module, _PLAIN)
+
+
+def _parameter_of(module: nn.Module) -> Any:
+    """Returns None if the weight is computed, as by a parametrization."""
+    return dict(module.named_parameters(recurse=False)).get("weight")
+
+
+def _obstacles(model: nn.Module) -> dict[Any, _Obstacle]:
+    """An obstacle applies to all embeddings that share the weight."""
+    plain = plain_names(model)
+    other_uses = {
+        x: f"{plain[path]}.{name}".lstrip(".")
+        for path, module in model.named_modules()
+        for name, x in module.named_parameters(recurse=False)
+        if not is_embedding_weight(module, name)
+    }
+    obstacles: dict[Any, _Obstacle] = {}
+    for first, later in sharers(model).items():
+        group = first, *later
+        found = (_obstacle(x, other_uses) for x in group)
+        if obstacle := next(filter(None, found), None):
+            obstacles |= dict.fromkeys(group, obstacle)
+    return obstacles
+
+
+def _obstacle(
+    module: Any, other_uses: Mapping[Tensor, str]
+) -> _Obstacle | None:
+    weight = _parameter_of(module)
     if type(weight) not in (nn.Parameter, BuiltTensor):
-        return "its weight is not an ordinary parameter"
+        return _Obstacle("its weight is not an ordinary parameter")
+    if weight.dtype not in _FLOATS:
+        return _Obstacle(f"its weight has the type {weight.dtype}")
     if taken := [x for x in _TABLE_ATTRIBUTES if hasattr(module, x)]:
-        return f"it has an attribute {taken[0]!r}, which a table needs"
-    if uses[weight] > 1:
-        return "its weight is tied"
+        return _Obstacle(
+            f"it has an attribute {taken[0]!r}, which a table needs"
+        )
+    if name := other_uses.get(weight):
+        return _Obstacle(
+            f"its weight is tied to {name}, so each step reads all its rows",
+            f"to untie it, set {name} to nn.Parameter({name}.detach().clone()) "
+            "before you create the optimizer; with Transformers, also set "
+            "config.tie_word_embeddings to False",
+        )
     if module.max_norm is not None or module.scale_grad_by_freq:
-        return "it has max_norm or scale_grad_by_freq"
+        return _Obstacle("it has max_norm or scale_grad_by_freq")
     if private.has_hooks(module) or private.has_hooks(weight):
         return _HAS_HOOKS
     return None
@@ -116,7 +173,7 @@ def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
 def _named(
     tables: Tables,
     names: Mapping[Any, str],
-    obstacles: Mapping[Any, str | None],
+    obstacles: Mapping[Any, _Obstacle],
 ) -> list[nn.Module]:
     """Returns the embeddings that `tables` names or that its modules contain.
 
@@ -128,16 +185,9 @@ def _named(
     for item in [tables] if isinstance(tables, (str, nn.Module)) else tables:
         chosen += matching(item, names, "tables=", "embedding of the model")
         for module in chosen:
-            if reason := obstacles.get(module):
-                raise _not_a_table(names[module], reason)
+            if obstacle := obstacles.get(module):
+                raise obstacle.refusal(names[module])
     return chosen
-
-
-def _not_a_table(name: str, reason: str) -> Exception:
-    return invalid(
-        f"{name!r} cannot be a table, because {reason}",
-        _HOOK_LATER if reason == _HAS_HOOKS else "leave it out of tables=",
-    )
 
 
 def matching(
@@ -179,7 +229,8 @@ def choose(
     """Returns why each embedding stays dense, or None if it becomes a table.
 
     `stored_dense` names the dense parameters of the model that is resumed.
-    A subclass of an embedding that is among them stays dense.
+    A subclass or a shared embedding that is among them stays dense. Of the
+    embeddings that share a weight, the result has only the first.
 
     Raises:
         InvalidArgument: hooks would make the worker allocate an embedding that
@@ -190,30 +241,29 @@ def choose(
         for group in optimizer.param_groups
         for parameter in group["params"]
     }
-    uses = Counter[Tensor](
-        x
-        for module in model.modules()
-        for x in module.parameters(recurse=False)
-    )
     names = embedding_names(model)
-    reasons = {x: obstacle(x, uses) for _, x in embeddings(model)}
-    wanted = None if tables is None else _named(tables, names, reasons)
+    obstacles = _obstacles(model)
+    wanted = None if tables is None else set(_named(tables, names, obstacles))
+    reasons: dict[Any, str | None] = {}
     large = []
     fixable = []
-    for module, reason in reasons.items():
+    for module, others in sharers(model).items():
         weight = module.weight
+        obstacle = obstacles.get(module)
+        reason = obstacle.reason if obstacle else None
         could_be = False
         if wanted is not None and not weight.is_meta:
-            reason = None if module in wanted else "tables= leaves it out"
-        elif type(module) not in _PLAIN and (
+            is_named = not wanted.isdisjoint([module, *others])
+            reason = None if is_named else "tables= leaves it out"
+        elif (others or type(module) not in _PLAIN) and (
             f"{names[module]}.weight".lstrip(".") in stored_dense
         ):
             reason = "the cluster has it as a dense parameter"
         elif reason is None and has_values(weight):
             reason = _default_reason(module, optimizer, groups.get(weight))
             could_be = bool(reason) and not combined.clips(optimizer, weight)
-        if reason == _HAS_HOOKS and record_of(weight):
-            raise _not_a_table(names[module], reason)
+        if reason == _HAS_HOOKS.reason and record_of(weight):
+            raise _HAS_HOOKS.refusal(names[module])
         reasons[module] = reason
         size = 4 * weight.numel()
         if (
@@ -223,7 +273,8 @@ def choose(
             and weight.requires_grad
             and size >= _WARN_BYTES
         ):
-            large.append(f"{names[module]!r} ({size / 1e6:.1f} MB; {reason})")
+            notes = f"{size / 1e6:.1f} MB", *filter(None, obstacle or [reason])
+            large.append(f"{names[module]!r} ({'; '.join(notes)})")
             fixable += [names[module]] * could_be
     if large:
         chosen = [names[x] for x, reason in reasons.items() if reason is None]

@@ -29,7 +29,8 @@ def by_module(
         for module, name in selection.embedding_names(model).items()
         if hasattr(module, "_rows") or module.weight in weights
     }
-    chosen: dict[nn.Module, dict[str, Any]] = {x: dict(shared) for x in tables}
+    by_weight = {x.weight: dict(shared) for x in tables}
+    chosen = {x: by_weight[x.weight] for x in tables}
     for pattern in (key for key in options if key not in shared):
         for module in selection.matching(
             pattern, tables, "table_options", "table"

@@ -97,8 +97,11 @@ class Target:
 
     def keeps_init(self, table: Table) -> bool:
         """Whether the table's initializer prevails over the option "init"."""
-        tag = table._core.info["seed"] >> _DRAWN_BITS
-        return self.is_init_inferred or tag == self._reset_tag()
+        seed = table._core.info["seed"]
+        return self.is_init_inferred or self.is_reset_seed(seed)
+
+    def is_reset_seed(self, seed: int) -> bool:
+        return seed >> _DRAWN_BITS == self._reset_tag()
 
     def find(self) -> Table | None:
         return find_table(self._cluster, self.name)

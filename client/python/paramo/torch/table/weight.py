@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -22,6 +23,19 @@ class TableSource(Source):
 
     name: str
     count: int | None
+
+
+def index_by_lookup(
+    weight: Tensor, index: Any, look_up: Callable[[Tensor], Tensor]
+) -> Tensor | None:
+    """Returns `weight[index]`, or None unless `index` begins with ids."""
+    first, *rest = index if isinstance(index, tuple) and index else [index]
+    ids = _row_ids(first)
+    if ids is None or not all(isinstance(x, int | slice) for x in rest):
+        return None
+    ids = ids.to(weight.device)
+    rows = look_up(ids.where(ids >= 0, ids + len(weight)))
+    return rows[(..., *rest)] if rest else rows
 
 
 def _row_ids(index: Any) -> Tensor | None:
@@ -107,14 +121,13 @@ class TableWeight(Virtual, nn.Parameter):
         """Gives the rows of a large table a sparse gradient. That of plain
         indexing has the size of the table."""
         trains = torch.is_grad_enabled() and self.requires_grad
-        first, *rest = index if isinstance(index, tuple) and index else [index]
-        ids = _row_ids(first) if trains and not self.source.fits() else None
-        if ids is None or not all(isinstance(x, int | slice) for x in rest):
-            return super().__getitem__(index)
-        ids = ids.to(self.device)
-        ids = ids.where(ids >= 0, ids + len(self))
-        rows = nn.functional.embedding(ids, self, sparse=True)
-        return rows[(..., *rest)] if rest else rows
+        rows = None
+        if trains and not self.source.fits():
+            embed = functools.partial(
+                nn.functional.embedding, weight=self, sparse=True
+            )
+            rows = index_by_lookup(self, index, embed)
+        return super().__getitem__(index) if rows is None else rows
 
     def register_hook(self, hook: Any) -> Any:
         """A group's node would call the hook of an unused table with None."""

@@ -7,7 +7,7 @@ changes are written back.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, NoReturn
 
 import torch
@@ -145,13 +145,7 @@ class Virtual(Tensor):
     @data.setter
     def data(self, value: Tensor) -> None:
         if value.shape != self.shape and self.source.is_exact:
-            raise invalid(
-                f"a table of shape {list(self.shape)} cannot take "
-                f"the shape {list(value.shape)}",
-                "resize it before distribute and outside "
-                "paramo.torch.building(), or construct it with the new size; "
-                "then resume",
-            )
+            raise resize_refusal(self.shape, value.shape)
         if value is self:
             return
         if self.source.is_exact:
@@ -240,6 +234,14 @@ class Virtual(Tensor):
             saved: Tensor = constant.expand(self.shape)
             return saved
         return self.clone_rows(keep_grad=True)
+
+
+def resize_refusal(old: Iterable[int], new: Iterable[int]) -> Exception:
+    return invalid(
+        f"a table of shape {list(old)} cannot take the shape {list(new)}",
+        "resize the embedding before distribute, or construct it with the new "
+        "size; then resume",
+    )
 
 
 def view_refuses_data() -> Exception:

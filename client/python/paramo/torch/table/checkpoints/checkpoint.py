@@ -18,8 +18,9 @@ from paramo.torch.table.checkpoints import loaded_rows, snapshots, unsaved
 from paramo.torch.table.checkpoints.saved_rows import is_stale
 from paramo.torch.table.checkpoints.saved_table import Part, SavedTable
 from paramo.torch.table.checkpoints.templates import ORDER_HINT, mark_optional
+from paramo.torch.table.initial.reset import take_seed
 from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Load
-from paramo.torch.table.rows import Rows
+from paramo.torch.table.rows import Rows, all_rows
 from paramo.torch.table.rules.translate import array, key_array
 from paramo.torch.table.target import check_quota_takes
 from paramo.torch.team import team_of
@@ -310,7 +311,9 @@ def _keeps_later_moments(rows: Rows) -> bool:
 
 def _check_seed(rows: Rows, seed: int) -> None:
     init = rows.target.options["init"] or Zeros()
-    if not isinstance(init, Zeros | Constant) and seed != rows.seed % 2**63:
+    if isinstance(init, Zeros | Constant) or seed == rows.seed % 2**63:
+        return
+    if not take_seed(rows, seed, all_rows()):
         warn(
             f"{rows.name} has another seed than the saved table, so untrained "
             "keys differ. A reset changes the seed; otherwise give both the "

@@ -88,6 +88,13 @@ class BuiltTensor(Virtual):
         """Becomes an ordinary tensor or parameter, and keeps its identity."""
         self._become(self.in_memory())
 
+    def place(self, device: Any) -> None:
+        """Moves the whole weight, and keeps its identity."""
+        self.source.device = torch.empty(0, device=device).device
+        self.source.is_unplaced = False
+        moved = self.source.tensor().requires_grad_(self.requires_grad)
+        private.swap_impl(self, moved)
+
     def data_ptr(self) -> int:
         """safetensors would read from a null pointer."""
         return self._memory().data_ptr()

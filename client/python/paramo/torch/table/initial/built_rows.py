@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import itertools
 import math
 from collections.abc import Callable
@@ -18,6 +19,7 @@ from paramo.torch.tensor import partial
 from paramo.torch.tensor.virtual import Source, aten, written
 
 if TYPE_CHECKING:
+    from paramo.torch.table.initial.resized_files import ResizedFiles
     from paramo.torch.table.initial.row_files import RowFiles
 
 ALLOCATE = "pass building a larger min_bytes, so that it allocates the weight"
@@ -43,6 +45,7 @@ class BuiltRows(Source):
         distribution: of the rows that are not `known`. It is None after an
             operation that the servers cannot reproduce, which `cause` names.
         draw: identifies the random values; a deep copy has the same number.
+        seed: of a new table; the last random draw has taken it from PyTorch.
         writes: counts the program's writes after the embedding's constructor.
         values: all rows, once they are allocated.
         files: hold the rows instead, which can then only be replaced as a
@@ -65,9 +68,10 @@ class BuiltRows(Source):
         self.cause = "a missing initialization"
         self.known = KnownRows(shape[1])
         self.draw = next(_draws)
+        self.seed = 0
         self.writes = 0
         self.values: Tensor | None = None
-        self.files: RowFiles | None = None
+        self.files: RowFiles | ResizedFiles | None = None
         self.moved: BuiltRows | None = None
         self.is_unplaced = device.type == "meta"
         self.is_registered = False
@@ -83,6 +87,13 @@ class BuiltRows(Source):
     def tensor(self) -> BuiltTensor:
         made: BuiltTensor = BuiltTensor.of(self, self.dtype, self.device)
         return made
+
+    def resized(self, count: int) -> BuiltRows:
+        """Returns a copy in which added rows have the same distribution."""
+        other = copy.deepcopy(self)
+        other.shape = count, self.shape[1]
+        other.known.remove(count, self.shape[0])
+        return other
 
     def fits(self, count: int | None = None) -> bool:
         rows, dim = self.shape
@@ -126,6 +137,11 @@ class BuiltRows(Source):
             return NotImplemented
         if func is aten.new_zeros.default and self._is_large_part(args[1]):
             raise self._unreadable("a sharded copy")
+        # Transformers compares the tied weights that a checkpoint has twice.
+        if func is aten.equal.default and tensor.is_matrix() and self.files:
+            if (other := record_of(args[1])) and other.files:
+                own = self.files.read(self.dtype)
+                return own.equal(other.files.read(other.dtype))
         result = partial.new_tensor(func, args, kwargs)
         if result is NotImplemented and tensor.is_matrix():
             if func in _MOVES or func in _CONSTANTS:
@@ -155,6 +171,13 @@ class BuiltRows(Source):
         self.distribution = new
         self.cause = cause
         self.draw = next(_draws)
+
+    def take_seed(self, new: Distribution, generator: Any) -> None:
+        """Stands for a draw of all rows, from `generator` or the default."""
+        if not new.is_constant:
+            device = generator.device if generator else "cpu"
+            drawn = torch.randint(2**62, (), generator=generator, device=device)
+            self.seed = int(drawn)
 
     def note_write(self) -> None:
         self._check_current()
@@ -209,6 +232,7 @@ class BuiltRows(Source):
             self._copy(tensor, args[1])
         elif new := drawn_by(func, args):
             self.replace(tensor, new, name)
+            self.take_seed(new, kwargs.get("generator"))
         elif self.distribution is None:
             self.replace(tensor, None, self.cause)
         else:
@@ -290,10 +314,10 @@ class BuiltRows(Source):
     def _still_in_files(self) -> Exception:
         return invalid(
             f"the pretrained rows of {self} are not in memory",
-            "to resize the embedding, or for a copy that distribute does not "
-            "get, such as a frozen reference, load the model outside "
-            "paramo.torch.building(). Otherwise use or save the model after "
-            "distribute. With fully_shard, list the weight in ignored_params",
+            "for a copy that distribute does not get, such as a frozen "
+            "reference, load the model outside paramo.torch.building(). "
+            "Otherwise use or save the model after distribute. With "
+            "fully_shard, list the weight in ignored_params",
         )
 
     def _unreadable(self, operation: str) -> Exception:

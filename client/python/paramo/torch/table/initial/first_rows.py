@@ -39,6 +39,9 @@ class FirstRows:
         self._name = repr(path) if path else "the model"
         self._record = record
         self._stored: Initializer | None = None
+        self._seed = options.get("seed")
+        if self._seed is None and record and not record.files:
+            self._seed = record.seed
         self.initializer: Initializer | None = None
         is_given = options.get("init") is not None or (record and record.files)
         if not is_given and record and record.distribution:
@@ -69,12 +72,12 @@ class FirstRows:
 
     def options(self) -> dict[str, Any]:
         """Returns those that the table gets in addition to the program's."""
-        init = self.initializer or self._stored
-        return {"init": init} if init else {}
+        found = {"init": self.initializer or self._stored, "seed": self._seed}
+        return {key: x for key, x in found.items() if x is not None}
 
     def give_to(self, rows: Rows) -> None:
         """Stages the rows that have values, among them the padding row."""
-        rows.target.is_init_inferred = bool(self.options())
+        rows.target.is_init_inferred = "init" in self.options()
         record = self._record
         if record is None or record.files:
             return

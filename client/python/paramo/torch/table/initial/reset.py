@@ -26,6 +26,7 @@ from paramo.torch.table import row_ages
 from paramo.torch.table.checkpoints import loaded_rows
 from paramo.torch.table.role import OWN_TABLE
 from paramo.torch.table.rules.translate import key_array
+from paramo.torch.table.target import initializer_of
 from paramo.torch.team import team_of
 
 if TYPE_CHECKING:
@@ -49,21 +50,50 @@ def admit_reset(rows: Rows) -> bool:
     return True
 
 
+def take_seed(rows: Rows, seed: int, tables: Iterable[Rows]) -> bool:
+    """Precedes the load of a checkpoint with another seed, and returns whether
+    the rows that it lacks will be those of the saved table.
+
+    The seed of a converted embedding comes from PyTorch's generator, so a
+    script that resumes from its checkpoint in a new cluster may have another.
+    """
+    # A reset may also have changed the initializer.
+    if not rows.spec.is_bounded or rows.target.is_reset_seed(seed):
+        return False
+    if not rows.loads_in_place:
+        rows.target.options["seed"] = seed
+        return True
+    if not rows.role.is_untrained() or rows.role.sharing.user_of(rows.name):
+        return False
+    team = team_of(rows.cluster)
+    if not (team.prepare_assign() and team.load_together()):
+        return False
+    init = initializer_of(rows.source())
+    TableReset(rows, init, zeroes_padding=False, seed=seed).run(tables)
+    return rows.seed == seed
+
+
 class TableReset:
     """One replacement of a bound table. All workers run it together.
 
     Args:
         zeroes_padding: otherwise the row of `padding_idx` is like any other.
+        seed: by default, one that is derived from the old table's seed.
     """
 
     def __init__(
-        self, rows: Rows, init: Initializer, zeroes_padding: bool
+        self,
+        rows: Rows,
+        init: Initializer,
+        zeroes_padding: bool,
+        seed: int | None = None,
     ) -> None:
         self._rows = rows
         self._init = init
         self._zeroes_padding = zeroes_padding
         self._link = Link(rows.cluster)
         self._old = rows.source()
+        self._seed = seed or rows.target.seed_after_reset(self._old)
         self._error: Exception | None = None  # of the worker that writes
 
     def run(self, tables: Iterable[Rows]) -> None:
@@ -113,7 +143,7 @@ class TableReset:
         staging = _core.make_staging_name(prefix, rows.role.model)
         _, dim, options = rows.target.request(rows.pusher, rows.target.find())
         options["init"] = self._init
-        options["seed"] = rows.target.seed_after_reset(self._old)
+        options["seed"] = self._seed
         new = self._link.create_table(staging, dim, **options)
         try:
             _copy_moments(self._old, new)
