@@ -90,18 +90,22 @@ class PretrainedLoads(contextlib.ExitStack):
         self.callback(setattr, base, name, original)
 
     def _unloaded(self, model: nn.Module) -> dict[str, Tensor]:
-        """Returns the weights to leave in their files, by key. A tied weight
-        cannot be a table, so Transformers loads it."""
+        """Returns the weights to leave in their files, by key. Transformers
+        loads a weight that is tied to another kind of layer."""
         weights = dict(model.named_parameters(remove_duplicate=False))
         uses = collections.Counter(weights.values())
         tied = getattr(model, "all_tied_weights_keys", {})
+        loaded = {
+            tied.get(key, key)
+            for key, weight in weights.items()
+            if uses[weight] > 1 or not self._record_of(weight)
+        }
         return {
             key: weight
             for key, weight in weights.items()
             if (record := self._record_of(weight))
             and record.files is None
-            and uses[weight] == 1
-            and key not in {*tied, *tied.values()}
+            and tied.get(key, key) not in loaded
         }
 
     def _load(
@@ -115,6 +119,8 @@ class PretrainedLoads(contextlib.ExitStack):
         paths = arguments["checkpoint_files"] or [""]
         if config.device_mesh is not None:
             _refuse(plain, arguments, tables)
+        if config.device_map:
+            _place(tables, config.device_map)
         if not all(str(x).endswith(".safetensors") for x in paths):
             raise _refusal(
                 f"{min(tables)} can be streamed only from safetensors files",
@@ -141,10 +147,25 @@ class PretrainedLoads(contextlib.ExitStack):
             weight = tables[key]
             report.missing_keys.discard(key)
             module = model.get_submodule(key.rpartition(".")[0])
-            vars(module)["_is_hf_initialized"] = True
+            # Transformers must still initialize a subclass's other tensors.
+            is_plain = type(module) is nn.Embedding
+            vars(module)["_is_hf_initialized"] = is_plain
             vars(weight)["_is_hf_initialized"] = True
             self._record_of(weight).files = own
         return report, *rest
+
+
+def _place(tables: Mapping[str, Any], device_map: Any) -> None:
+    """Several devices need hooks of Accelerate, which read all weights."""
+    device, *others = set(device_map.values())
+    if others or device == "disk":
+        raise _refusal(
+            f"{min(tables)} cannot be streamed if device_map has several "
+            "devices or the disk",
+            f'name one device, as in device_map="cuda"; {_LOAD_WHOLE}',
+        )
+    for weight in tables.values():
+        weight.place(device)
 
 
 def _open(paths: Sequence[Any], stack: contextlib.ExitStack) -> Any:
@@ -244,9 +265,8 @@ def _row_files(
         raise _refusal(
             f"{key} has {count:,} rows, but the checkpoint has {found:,} rows "
             f"in {len(names)} part{'s' * (len(names) > 1)}",
-            "to resize the embedding, load the model with its stored size "
-            "outside paramo.torch.building(), and then call "
-            f"resize_token_embeddings. Otherwise {hint}",
+            "to resize the embedding, load the model with its stored size, and "
+            f"then call resize_token_embeddings. Otherwise {hint}",
         )
     parts = tuple((stored[x].path, x) for x in names)
     stamps = {stored[x].path: stored[x].stamp for x in names}

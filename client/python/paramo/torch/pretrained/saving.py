@@ -168,7 +168,9 @@ def _entries(
     model: Any, key: str, rows: Rows, converts: bool
 ) -> dict[str, tensor_file.Entry]:
     """Finds a table's parts by converting a tensor without values."""
-    if key in (model._keys_to_ignore_on_save or ()):
+    source = getattr(model, "all_tied_weights_keys", {}).get(key)
+    is_repeated = source and model.get_parameter(source) is rows.gradient.handle
+    if is_repeated or key in (model._keys_to_ignore_on_save or ()):
         return {}
     Link(rows.cluster).settle()
     if rows.table is not None and not rows.is_served:
