@@ -1,4 +1,7 @@
-"""Loads, trains and saves a Qwen4-Exp whose n-gram table has a given size.
+"""Loads, trains and saves a language model whose table has a given size.
+
+The table is Qwen4-Exp's for n-grams, in parts, or Gemma 4's with the embeddings
+of all layers, in one tensor.
 
 It prints the worker's peak memory beside that with a table of 8 MB, and the CPU
 time of loading and saving beside that of `cp`. It needs free disk space of
@@ -25,7 +28,7 @@ import torch
 import transformers as hf
 from safetensors import safe_open
 
-HEADS, STEPS, SMALL_BYTES = 16, 3, 8 * 10**6
+HEADS, STEPS, VOCABULARY, SMALL_BYTES = 16, 3, 400, 8 * 10**6
 DTYPES = {"f32": torch.float32, "f16": torch.float16, "bf16": torch.bfloat16}
 # The servers count as idle once they use a fifth of a core or less.
 IDLE_SECONDS, IDLE_CPU_SECONDS = 0.5, 0.1
@@ -47,6 +50,7 @@ class Result(NamedTuple):
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("gigabytes", type=float, help="of the table's files")
+    parser.add_argument("--model", choices=["qwen", "gemma"], default="qwen")
     parser.add_argument("--dtype", choices=DTYPES, default="bf16")
     parser.add_argument("--dim", type=int, default=160, help="of a row")
     parser.add_argument("--memory-limit", default="512MiB", help="of a server")
@@ -89,8 +93,20 @@ def measure(size: int, options: Any) -> tuple[Result, float]:
 def write_checkpoint(local: Any, path: Path, size: int, options: Any) -> None:
     """Saves a new model, whose rows the servers compute and never store."""
     dtype = DTYPES[options.dtype]
-    config = hf.Qwen4ExpTextConfig(
-        vocab_size=500,
+    configure = configure_gemma if options.model == "gemma" else configure_qwen
+    config = configure(size // (options.dim * dtype.itemsize), options.dim)
+    with paramo.torch.building(min_bytes=1 << 20):
+        model = hf.AutoModelForCausalLM.from_config(config, dtype=dtype)
+    with (
+        paramo.connect(local) as cluster,
+        distribute(model, cluster, "first", options.dtype),
+    ):
+        model.save_pretrained(path)
+
+
+def configure_qwen(rows: int, dim: int) -> Any:
+    return hf.Qwen4ExpTextConfig(
+        vocab_size=VOCABULARY,
         hidden_size=64,
         num_hidden_layers=1,
         layer_types=["linear_attention"],
@@ -105,19 +121,27 @@ def write_checkpoint(local: Any, path: Path, size: int, options: Any) -> None:
         hc_count=2,
         hc_lowrank=8,
         ple_layer_ids=[1],
-        ple_embed_dim=HEADS * options.dim,
-        ngram_vocab_size_base=size // (HEADS * options.dim * dtype.itemsize),
+        ple_embed_dim=HEADS * dim,
+        ngram_vocab_size_base=rows // HEADS,
         split_ngram_parts=16,
         eos_token_id=1,
         use_cache=False,
     )
-    with paramo.torch.building(min_bytes=1 << 20):
-        model = hf.AutoModelForCausalLM.from_config(config, dtype=dtype)
-    with (
-        paramo.connect(local) as cluster,
-        distribute(model, cluster, "first", options.dtype),
-    ):
-        model.save_pretrained(path)
+
+
+def configure_gemma(rows: int, dim: int) -> Any:
+    return hf.Gemma4TextConfig(
+        vocab_size=VOCABULARY,
+        hidden_size=16,
+        intermediate_size=16,
+        num_hidden_layers=1,
+        layer_types=["full_attention"],
+        num_attention_heads=1,
+        num_key_value_heads=1,
+        vocab_size_per_layer_input=rows,
+        hidden_size_per_layer_input=dim,
+        use_cache=False,
+    )
 
 
 def distribute(model: Any, cluster: Any, name: str, storage: str) -> Any:
@@ -151,7 +175,7 @@ def work(address: str, pids: list[int], folder: Path, storage: str) -> Result:
             optimizer = distribute(model, cluster, "trained", storage)
         with optimizer:
             model.train()
-            for ids in torch.randint(2, 500, (STEPS, 4, 64)):
+            for ids in torch.randint(2, VOCABULARY, (STEPS, 4, 64)):
                 optimizer.zero_grad()
                 model(ids, labels=ids).loss.backward()
                 optimizer.step()
@@ -191,13 +215,16 @@ def idle_cpu_seconds(pids: Sequence[int]) -> float:
 
 
 def check_saved(first: Path, trained: Path) -> None:
-    """Compares the last part of the table, of which few rows have trained."""
+    """Compares a part of the table, of which few rows have trained."""
     parts = []
     for folder in first, trained:
         for path in folder.glob("*.safetensors"):
             with safe_open(path, "pt", backend="pread") as file:
-                names = (x for x in file.keys() if ".shard_15." in x)  # noqa: SIM118
-                parts += map(file.get_tensor, names)
+                for name in file.keys():  # noqa: SIM118
+                    if ".shard_15." in name:
+                        parts.append(file.get_tensor(name))
+                    elif ".embed_tokens_per_layer." in name:
+                        parts.append(file.get_slice(name)[:VOCABULARY])
     changed = int((parts[0] != parts[1]).any(1).sum())
     assert 0 < changed <= 2 * STEPS * 4 * 64, changed
 
