@@ -9,6 +9,7 @@ paramo_library(client/cli COLD
     commands/table_export.cc commands/table_neighbours.cc commands/table_rows.cc
     commands/table_spec.cc commands/import_source.cc commands/table_import.cc
     commands/model.cc commands/import_origin.cc commands/import_ids.cc commands/import_order.cc
+    commands/import_bounds.cc
     commands/certs.cc commands/cluster_recover.cc commands/recovery_plan.cc
     demo/demo.cc demo/demo_graph.cc demo/demo_job.cc demo/demo_run.cc
     demo/json_lines.cc demo/progress.cc demo/staleness.cc demo/witness.cc

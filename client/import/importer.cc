@@ -16,11 +16,6 @@ namespace {
 
 constexpr size_t kImportBatchBytes = 4 << 20;  // of keys and values
 
-Status FromFileStatus(const absl::Status& status) {
-  if (status.ok()) return {};
-  return {static_cast<Code>(status.code()), std::string(status.message())};
-}
-
 // Reads the next batch while the servers apply the earlier ones.
 // Threads: one. Call Finish before the destructor, because the requests in
 // flight borrow the batches.
@@ -35,7 +30,7 @@ class BatchSender {
 
   // Sends the rows of one part, and pads a tensor's last block with zeros.
   // Returns the errors of the file, and CANCELLED if Finish has an error.
-  absl::Status Send(const ArrayHeader& array, ArrayReader& reader) {
+  absl::Status Send(const ArrayHeader& array, PartReader read) {
     const size_t dim = table_.dim();
     const size_t rows_max =
         kImportBatchBytes / (sizeof(uint64_t) + dim * sizeof(float));
@@ -46,7 +41,7 @@ class BatchSender {
       }
       if (!failure_.ok()) return absl::CancelledError();
       batch.values.resize(std::min<uint64_t>(left, rows_max * dim));
-      PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(batch.values)));
+      PARAMO_RETURN_IF_ERROR(read(absl::MakeSpan(batch.values)));
       left -= batch.values.size();
       batch.keys.resize((batch.values.size() + dim - 1) / dim);
       batch.values.resize(batch.keys.size() * dim);
@@ -115,6 +110,11 @@ Status CreateMark(Cluster& cluster, const Table& table) {
 
 }  // namespace
 
+Status FromFileStatus(const absl::Status& status) {
+  if (status.ok()) return {};
+  return {static_cast<Code>(status.code()), std::string(status.message())};
+}
+
 Status ImportRows(Cluster& cluster, const Table& table, const RowImport& import,
                   uint64_t& rows) {
   PARAMO_RETURN_IF_ERROR(CreateMark(cluster, table));
@@ -123,7 +123,7 @@ Status ImportRows(Cluster& cluster, const Table& table, const RowImport& import,
   }
   BatchSender sender(cluster, table, import, rows);
   const absl::Status read = ForEachPart(
-      import.parts, [&](const ArrayHeader& array, ArrayReader& reader) {
+      import.parts, [&](const ArrayHeader& array, PartReader reader) {
         return sender.Send(array, reader);
       });
   PARAMO_RETURN_IF_ERROR(sender.Finish());
@@ -131,12 +131,10 @@ Status ImportRows(Cluster& cluster, const Table& table, const RowImport& import,
   return cluster.DropTables({WriteMarkName(table.name())});
 }
 
-Result<uint64_t> ImportNamedParts(Cluster& cluster, const Table& table,
-                                  std::span<const PartName> names,
-                                  std::function<bool()> interrupted) {
-  const absl::StatusOr<std::vector<ImportPart>> parts = FindParts(names);
-  if (!parts.ok()) return FromFileStatus(parts.status());
-  const ImportPart& first = parts->front();
+Result<uint64_t> ImportNumberedRows(Cluster& cluster, const Table& table,
+                                    std::span<const ImportPart> parts,
+                                    std::function<bool()> interrupted) {
+  const ImportPart& first = parts.front();
   if (!table.info().spec.shape.empty() ||
       SparseDim(first.values) != table.dim()) {
     return Status(
@@ -146,7 +144,7 @@ Result<uint64_t> ImportNamedParts(Cluster& cluster, const Table& table,
                      " is not"));
   }
   uint64_t rows = 0;
-  const RowImport import = {.parts = *parts,
+  const RowImport import = {.parts = parts,
                             .interrupted = std::move(interrupted)};
   PARAMO_RETURN_IF_ERROR(ImportRows(cluster, table, import, rows));
   return rows;

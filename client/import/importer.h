@@ -22,6 +22,9 @@ struct RowImport {
   std::function<bool()> interrupted = {};
 };
 
+// Converts an error of the files.
+Status FromFileStatus(const absl::Status& status);
+
 // Assigns the rows, and adds those that the servers accept to `rows`.
 //
 // Effects: the table has a write mark (common/routing/write_mark.h) from before
@@ -32,12 +35,11 @@ struct RowImport {
 Status ImportRows(Cluster& cluster, const Table& table, const RowImport& import,
                   uint64_t& rows);
 
-// Checks the headers of the named arrays, and then imports them into a sparse
-// table as consecutive rows. Returns the number of rows.
-// Errors: those of FindParts and ImportRows; INVALID_ARGUMENT if the table has
-//         another width
-Result<uint64_t> ImportNamedParts(Cluster& cluster, const Table& table,
-                                  std::span<const PartName> names,
-                                  std::function<bool()> interrupted);
+// Imports the result of FindParts into a sparse table as consecutive rows.
+// Returns the number of rows.
+// Errors: those of ImportRows; INVALID_ARGUMENT if the table has another width
+Result<uint64_t> ImportNumberedRows(Cluster& cluster, const Table& table,
+                                    std::span<const ImportPart> parts,
+                                    std::function<bool()> interrupted);
 
 }  // namespace paramo::client

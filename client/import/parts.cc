@@ -9,6 +9,8 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "client/import/scaler.h"
+#include "client/import/scales.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/tensor_file/tensor_file.h"
@@ -17,7 +19,7 @@ namespace paramo::client {
 namespace {
 
 // 256 KiB of floats, which stay in the second-level cache.
-constexpr uint64_t kFloatsPerCheck = 1 << 16;
+constexpr uint64_t kFloatsPerPiece = 1 << 16;
 
 // Keeps the last file open, because its header may list thousands of arrays.
 class LastFile {
@@ -35,11 +37,56 @@ class LastFile {
   std::optional<TensorFile> file_;
 };
 
-absl::Status VisitPart(const ImportPart& part, LastFile& last,
-                       PartVisitor visit) {
-  PARAMO_ASSIGN_OR_RETURN(const TensorFile* file, last.Open(part.path));
-  PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file->Read(part.values));
-  return visit(part.values, reader);
+// Visits consecutive parts, and keeps its place in a scale that they share.
+class PartSequence {
+ public:
+  absl::Status Visit(const ImportPart& part, PartVisitor visit) {
+    PARAMO_RETURN_IF_ERROR(OpenScale(part));
+    PARAMO_ASSIGN_OR_RETURN(const TensorFile* file, file_.Open(part.path));
+    PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file->Read(part.values));
+    return visit(part.values, [&](absl::Span<float> values) {
+      PARAMO_RETURN_IF_ERROR(reader.Read(values));
+      return scaler_ ? scaler_->Apply(values) : absl::OkStatus();
+    });
+  }
+
+ private:
+  absl::Status OpenScale(const ImportPart& part) {
+    if (scaler_ && part.scale && part.scale->path == scale_.path &&
+        part.scale->array.name == scale_.array) {
+      return absl::OkStatus();
+    }
+    scaler_.reset();
+    if (!part.scale) return absl::OkStatus();
+    scale_ = {part.scale->path, part.scale->array.name};
+    PARAMO_ASSIGN_OR_RETURN(const TensorFile* file,
+                            scale_file_.Open(scale_.path));
+    PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file->Read(part.scale->array));
+    scaler_.emplace(*part.scale, SparseDim(part.values), std::move(reader));
+    return absl::OkStatus();
+  }
+
+  LastFile file_;
+  LastFile scale_file_;
+  PartName scale_;
+  std::optional<Scaler> scaler_;  // reads from `scale_file_`
+};
+
+absl::StatusOr<std::vector<ImportPart>> ReadHeaders(
+    std::span<const PartName> names) {
+  std::vector<ImportPart> parts;
+  LastFile last;
+  for (const PartName& name : names) {
+    const absl::StatusOr<const TensorFile*> file = last.Open(name.path);
+    if (!file.ok()) return Annotate(file.status(), name.path);
+    const ArrayHeader* values = (*file)->Find(name.array);
+    if (values == nullptr) {
+      return absl::NotFoundError(
+          absl::StrCat(name.path, " has no array `", name.array, "`"));
+    }
+    parts.push_back({name.path, *values});
+  }
+  return parts;
 }
 
 // Compares the bits without the sign, which order as the magnitudes do, with
@@ -79,20 +126,11 @@ uint32_t SparseDim(const ArrayHeader& values) {
 }
 
 absl::StatusOr<std::vector<ImportPart>> FindParts(
-    std::span<const PartName> names) {
-  std::vector<ImportPart> parts;
-  LastFile last;
-  for (const PartName& name : names) {
-    const absl::StatusOr<const TensorFile*> file = last.Open(name.path);
-    if (!file.ok()) return Annotate(file.status(), name.path);
-    const ArrayHeader* values = (*file)->Find(name.array);
-    if (values == nullptr) {
-      return absl::NotFoundError(
-          absl::StrCat(name.path, " has no array `", name.array, "`"));
-    }
-    parts.push_back({name.path, *values});
-  }
+    std::span<const PartName> names, std::span<const PartName> others) {
+  PARAMO_ASSIGN_OR_RETURN(std::vector<ImportPart> parts, ReadHeaders(names));
   PARAMO_RETURN_IF_ERROR(CheckParts(parts));
+  PARAMO_ASSIGN_OR_RETURN(const auto arrays, ReadHeaders(others));
+  PARAMO_RETURN_IF_ERROR(FindScales(parts, arrays));
   return parts;
 }
 
@@ -104,7 +142,9 @@ absl::Status CheckParts(std::span<const ImportPart> parts) {
     if (!seen.emplace(part.path, part.values.name).second) {
       problem = "is given twice";
     } else if (part.values.kind == ArrayHeader::Kind::kUnsupported) {
-      problem = "has an unsupported element type; convert it to float32";
+      problem =
+          "has an unsupported element type; convert it to float32, and "
+          "multiply it by any scale";
     } else if (SparseDim(part.values) == 0) {
       problem = absl::StrCat(
           "must have the shape [rows, dim] with a dim of 1 to ", kDimMax);
@@ -122,29 +162,38 @@ absl::Status CheckParts(std::span<const ImportPart> parts) {
 absl::Status ForEachPart(std::span<const ImportPart> parts, PartVisitor visit) {
   const bool has_one_file = std::ranges::all_of(
       parts, [&](const auto& part) { return part.path == parts[0].path; });
-  LastFile last;
+  PartSequence sequence;
   for (const ImportPart& part : parts) {
-    const absl::Status status = VisitPart(part, last, visit);
+    const absl::Status status = sequence.Visit(part, visit);
     if (!status.ok())
       return has_one_file ? status : Annotate(status, part.path);
   }
   return absl::OkStatus();
 }
 
-absl::StatusOr<float> FindLargestMagnitude(std::span<const ImportPart> parts) {
-  float largest = 0;
+absl::Status ForEachPiece(std::span<const ImportPart> parts,
+                          PieceVisitor visit) {
   std::vector<float> values;
-  const auto check = [&](const ArrayHeader& array, ArrayReader& reader) {
+  return ForEachPart(parts, [&](const ArrayHeader& array, PartReader read) {
     for (uint64_t done = 0; done < array.elements; done += values.size()) {
-      values.resize(std::min(array.elements - done, kFloatsPerCheck));
-      PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(values)));
-      const float magnitude = LargestMagnitude(values);
-      if (!std::isfinite(magnitude)) return NotFiniteError(array, done, values);
-      largest = std::max(largest, magnitude);
+      values.resize(std::min(array.elements - done, kFloatsPerPiece));
+      PARAMO_RETURN_IF_ERROR(read(absl::MakeSpan(values)));
+      PARAMO_RETURN_IF_ERROR(visit(array, done, values));
     }
     return absl::OkStatus();
+  });
+}
+
+absl::StatusOr<float> FindLargestMagnitude(std::span<const ImportPart> parts) {
+  float largest = 0;
+  const auto check = [&](const ArrayHeader& array, uint64_t first,
+                         std::span<const float> values) {
+    const float magnitude = LargestMagnitude(values);
+    if (!std::isfinite(magnitude)) return NotFiniteError(array, first, values);
+    largest = std::max(largest, magnitude);
+    return absl::OkStatus();
   };
-  PARAMO_RETURN_IF_ERROR(ForEachPart(parts, check));
+  PARAMO_RETURN_IF_ERROR(ForEachPiece(parts, check));
   return largest;
 }
 

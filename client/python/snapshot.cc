@@ -6,6 +6,8 @@
 #include <pybind11/stl.h>
 
 #include <exception>
+#include <set>
+#include <span>
 
 #include "client/import/importer.h"
 #include "client/python/bind.h"
@@ -268,18 +270,62 @@ void DeleteSchedule(ClusterHandle& handle, Text name) {
   }));
 }
 
-// Each part is a file's path and an array's name. Returns the number of rows.
-uint64_t ImportParts(
-    ClusterHandle& cluster, const Table& table,
-    const std::vector<std::pair<std::string, std::string>>& parts) {
+// Each array is a file's path and a name.
+using NamedArrays = std::vector<std::pair<std::string, std::string>>;
+
+std::vector<client::PartName> ToPartNames(const NamedArrays& arrays) {
   std::vector<client::PartName> names;
-  names.reserve(parts.size());
-  for (const auto& [path, array] : parts) names.push_back({path, array});
+  names.reserve(arrays.size());
+  for (const auto& [path, array] : arrays) names.push_back({path, array});
+  return names;
+}
+
+std::vector<client::ImportPart> FindNamedParts(const NamedArrays& parts,
+                                               const NamedArrays& others) {
+  auto found = client::FindParts(ToPartNames(parts), ToPartNames(others));
+  RaiseUnlessOk(client::FromFileStatus(found.status()));
+  return *std::move(found);
+}
+
+// Returns those of `others` that are scales of the parts.
+std::set<NamedArrays::value_type> FindPartScales(const NamedArrays& parts,
+                                                 const NamedArrays& others) {
+  std::set<NamedArrays::value_type> scales;
+  for (const client::ImportPart& part : FindNamedParts(parts, others)) {
+    if (part.scale) scales.emplace(part.scale->path, part.scale->array.name);
+  }
+  return scales;
+}
+
+// Calls `take` with a bytearray of float32 for each piece of the values.
+void ReadNamedParts(const NamedArrays& parts, const NamedArrays& scales,
+                    const py::object& take) {
+  std::exception_ptr raised;
+  const auto pass = [&](const ArrayHeader&, uint64_t,
+                        std::span<const float> values) {
+    try {
+      take(py::bytearray(reinterpret_cast<const char*>(values.data()),
+                         values.size_bytes()));
+    } catch (const py::error_already_set&) {
+      raised = std::current_exception();
+    }
+    return raised == nullptr ? absl::OkStatus() : absl::CancelledError();
+  };
+  const absl::Status status =
+      client::ForEachPiece(FindNamedParts(parts, scales), pass);
+  if (raised != nullptr) std::rethrow_exception(raised);
+  RaiseUnlessOk(client::FromFileStatus(status));
+}
+
+// Returns the number of rows.
+uint64_t ImportParts(ClusterHandle& cluster, const Table& table,
+                     const NamedArrays& parts, const NamedArrays& scales) {
+  const std::vector<client::ImportPart> found = FindNamedParts(parts, scales);
   const auto use = cluster.Open();
   uint64_t rows = 0;
   Block([&] {
     const Result<uint64_t> imported =
-        client::ImportNamedParts(**use, table, names, SignalRaised);
+        client::ImportNumberedRows(**use, table, found, SignalRaised);
     if (imported.ok()) rows = *imported;
     return imported.status();
   });
@@ -305,7 +351,10 @@ void BindSnapshot(py::module_& module) {
   module.def("verify_snapshot", &VerifyStored);
   module.def("delete_snapshot", &DeleteStored);
   module.def("export_snapshot", &ExportStored);
-  module.def("import_parts", &ImportParts);
+  module.def("find_scales", &FindPartScales);
+  module.def("read_parts", &ReadNamedParts);
+  module.def("import_parts", &ImportParts, arg("cluster"), arg("table"),
+             arg("parts"), arg("scales") = NamedArrays());
   module.def("set_schedule", &SetSchedule);
   module.def("list_schedules", &ListSchedules);
   module.def("delete_schedule", &DeleteSchedule);

@@ -29,12 +29,21 @@ struct ElementType {
 };
 
 constexpr ElementType kTypes[] = {
-    {"f2", "F16", Kind::kFloat, 2},    {"f4", "F32", Kind::kFloat, 4},
-    {"f8", "F64", Kind::kFloat, 8},    {"bfloat16", "BF16", Kind::kBfloat, 2},
-    {"i1", "I8", Kind::kSigned, 1},    {"i2", "I16", Kind::kSigned, 2},
-    {"i4", "I32", Kind::kSigned, 4},   {"i8", "I64", Kind::kSigned, 8},
-    {"u1", "U8", Kind::kUnsigned, 1},  {"u2", "U16", Kind::kUnsigned, 2},
-    {"u4", "U32", Kind::kUnsigned, 4}, {"u8", "U64", Kind::kUnsigned, 8},
+    {"f2", "F16", Kind::kFloat, 2},
+    {"f4", "F32", Kind::kFloat, 4},
+    {"f8", "F64", Kind::kFloat, 8},
+    {"bfloat16", "BF16", Kind::kBfloat, 2},
+    {"i1", "I8", Kind::kSigned, 1},
+    {"i2", "I16", Kind::kSigned, 2},
+    {"i4", "I32", Kind::kSigned, 4},
+    {"i8", "I64", Kind::kSigned, 8},
+    {"u1", "U8", Kind::kUnsigned, 1},
+    {"u2", "U16", Kind::kUnsigned, 2},
+    {"u4", "U32", Kind::kUnsigned, 4},
+    {"u8", "U64", Kind::kUnsigned, 8},
+    {"float8_e4m3fn", "F8_E4M3", Kind::kE4M3, 1},
+    {"float8_e5m2", "F8_E5M2", Kind::kE5M2, 1},
+    {"float8_e8m0fnu", "F8_E8M0", Kind::kE8M0, 1},
 };
 
 void SetType(absl::string_view ElementType::* spelling, absl::string_view name,

@@ -12,7 +12,17 @@
 namespace paramo {
 
 struct ArrayHeader {
-  enum class Kind { kUnsupported, kFloat, kBfloat, kSigned, kUnsigned };
+  enum class Kind {
+    kUnsupported,
+    kFloat,
+    kBfloat,
+    // The 8-bit floats, by the bits of their exponent and their mantissa.
+    kE4M3,
+    kE5M2,
+    kE8M0,
+    kSigned,
+    kUnsigned,
+  };
 
   std::string name;
   std::string dtype;  // as the file spells it
@@ -24,9 +34,7 @@ struct ArrayHeader {
   uint64_t elements = 0;  // the product of `shape`, at most 2^48
   uint64_t offset = 0;    // of the data in its file or archive member
 
-  bool is_float() const {
-    return kind == Kind::kFloat || kind == Kind::kBfloat;
-  }
+  bool is_float() const { return kind != Kind::kUnsupported && !is_integer(); }
   bool is_integer() const {
     return kind == Kind::kSigned || kind == Kind::kUnsigned;
   }

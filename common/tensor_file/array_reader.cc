@@ -1,8 +1,11 @@
 #include "common/tensor_file/array_reader.h"
 
 #include <algorithm>
+#include <array>
 #include <bit>
+#include <cmath>
 #include <cstring>
+#include <limits>
 
 #include "common/base/check.h"
 #include "common/base/limits.h"
@@ -27,6 +30,45 @@ float ToFloat(Kind kind, uint64_t bits) {
     default:
       return static_cast<float>(std::bit_cast<double>(bits));
   }
+}
+
+// For a finite 8-bit float with a sign.
+float MinifloatToFloat(int byte, int mantissa_bits) {
+  const int one = 1 << mantissa_bits;
+  const int bias = (1 << (6 - mantissa_bits)) - 1;
+  const int exponent = (byte & 0x7f) >> mantissa_bits;
+  const int digits = byte % one + (exponent == 0 ? 0 : one);
+  const float magnitude = std::ldexp(
+      static_cast<float>(digits), std::max(exponent, 1) - bias - mantissa_bits);
+  return byte < 0x80 ? magnitude : -magnitude;
+}
+
+float ByteToFloat(Kind kind, int byte) {
+  constexpr float kNan = std::numeric_limits<float>::quiet_NaN();
+  constexpr float kInfinity = std::numeric_limits<float>::infinity();
+  const int magnitude = byte & 0x7f;
+  switch (kind) {
+    case Kind::kE4M3:
+      return magnitude == 0x7f ? kNan : MinifloatToFloat(byte, 3);
+    case Kind::kE5M2:
+      if (magnitude == 0x7c) return byte < 0x80 ? kInfinity : -kInfinity;
+      return magnitude > 0x7c ? kNan : MinifloatToFloat(byte, 2);
+    case Kind::kE8M0:
+      return byte == 0xff ? kNan : std::ldexp(1.0f, byte - 127);
+    case Kind::kSigned:
+      return static_cast<int8_t>(byte);
+    default:
+      return static_cast<float>(byte);
+  }
+}
+
+void DecodeBytes(Kind kind, const std::string& bytes,
+                 absl::Span<float> values) {
+  std::array<float, 256> decoded;
+  for (int byte = 0; byte < 256; ++byte)
+    decoded[byte] = ByteToFloat(kind, byte);
+  const auto* data = reinterpret_cast<const uint8_t*>(bytes.data());
+  for (float& value : values) value = decoded[*data++];
 }
 
 // For floats of 2 or 4 bytes, whose codecs convert them with SIMD.
@@ -54,6 +96,10 @@ absl::Status ArrayReader::Read(absl::Span<float> values) {
                     values.size() * sizeof(float)});
   }
   PARAMO_RETURN_IF_ERROR(Fill(values.size()));
+  if (header_.element_bytes == 1) {
+    DecodeBytes(header_.kind, buffer_, values);
+    return absl::OkStatus();
+  }
   if (header_.is_float() && header_.element_bytes <= sizeof(float)) {
     return DecodeFloats(header_, buffer_, values);
   }

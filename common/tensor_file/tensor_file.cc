@@ -228,7 +228,8 @@ absl::StatusOr<ArrayReader> TensorFile::Read(const ArrayHeader& array) const {
   if (array.kind == ArrayHeader::Kind::kUnsupported) {
     return absl::InvalidArgumentError(
         array.ToString() +
-        " has an unsupported element type; convert it to float32");
+        " has an unsupported element type; convert it to float32, and multiply "
+        "it by any scale");
   }
   if (archive_ == nullptr) {
     PARAMO_ASSIGN_OR_RETURN(ArraySource source,

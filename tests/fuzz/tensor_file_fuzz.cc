@@ -1,7 +1,30 @@
 // The input is a safetensors, .npz or .npy file. Once it is open, only the
 // members of an archive can still turn out to be damaged.
+#include "client/import/scales.h"
 #include "common/tensor_file/tensor_file.h"
 #include "tests/fuzz/fuzz_input.h"
+
+namespace {
+
+// Reads the arrays whose names end with `suffix` as parts, with their scales.
+void ReadScaledParts(const std::string& path, const paramo::TensorFile& file,
+                     absl::string_view suffix, bool is_archive) {
+  std::vector<paramo::client::ImportPart> arrays;
+  std::vector<paramo::client::ImportPart> parts;
+  for (const paramo::ArrayHeader& array : file.arrays()) {
+    if (array.elements > 1 << 16) return;
+    arrays.push_back({path, array});
+    if (array.name.ends_with(suffix)) parts.push_back({path, array});
+  }
+  if (!paramo::client::CheckParts(parts).ok()) return;
+  absl::Status status = paramo::client::FindScales(parts, arrays);
+  if (status.ok()) {
+    status = paramo::client::FindLargestMagnitude(parts).status();
+  }
+  PARAMO_CHECK(status.ok() || absl::IsInvalidArgument(status) || is_archive);
+}
+
+}  // namespace
 
 PARAMO_FUZZ_TARGET(tensor_file, const uint8_t* data, size_t size) {
   const std::string bytes = paramo::fuzz::Input(data, size).Rest();
@@ -25,6 +48,9 @@ PARAMO_FUZZ_TARGET(tensor_file, const uint8_t* data, size_t size) {
     auto reader = file->Read(array);
     PARAMO_CHECK((reader.ok() && reader->Read(absl::MakeSpan(values)).ok()) ||
                  bytes.starts_with("PK"));
+  }
+  for (const char* suffix : {"weight", "values"}) {
+    ReadScaledParts(memory.path(), *file, suffix, bytes.starts_with("PK"));
   }
   return 0;
 }

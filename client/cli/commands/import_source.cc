@@ -9,6 +9,7 @@
 #include "absl/strings/str_cat.h"
 #include "client/cli/commands/import_ids.h"
 #include "client/cli/commands/import_order.h"
+#include "client/import/scales.h"
 #include "common/base/sort_by_key.h"
 #include "common/base/status.h"
 #include "common/config/value.h"
@@ -82,7 +83,11 @@ absl::StatusOr<const ArrayHeader*> ChooseKeys(
   if (selection.row_numbers || values.shape.empty()) return nullptr;
   if (const ArrayHeader* keys = file.Find("keys")) return keys;
   for (const ArrayHeader& array : file.arrays()) {
-    if (&array == &values) continue;
+    const bool is_quantized = values.element_bytes == 1;
+    if (&array == &values ||
+        (is_quantized && client::DescribesQuantization(array.name))) {
+      continue;
+    }
     PARAMO_ASSIGN_OR_RETURN(const bool ids,
                             MayHoldIds(file, array, values.shape[0]));
     if (!ids) continue;
@@ -164,8 +169,10 @@ absl::StatusOr<std::vector<uint64_t>> ReadDeleted(const TensorFile& file,
   return deleted;
 }
 
+// `arrays` are those of all files.
 absl::StatusOr<ImportSource> ReadOneArray(const std::string& path,
-                                          const ImportSelection& selection) {
+                                          const ImportSelection& selection,
+                                          std::vector<ImportPart> arrays) {
   PARAMO_ASSIGN_OR_RETURN(const TensorFile file, TensorFile::Open(path));
   PARAMO_ASSIGN_OR_RETURN(const ArrayHeader* values,
                           ChooseValues(file, selection.array));
@@ -187,7 +194,11 @@ absl::StatusOr<ImportSource> ReadOneArray(const std::string& path,
       PARAMO_ASSIGN_OR_RETURN(source.origin, ReadExportOrigin(file.metadata()));
       PARAMO_ASSIGN_OR_RETURN(source.deleted, ReadDeleted(file, *keys, source));
     }
+    std::erase_if(arrays, [&](const ImportPart& array) {
+      return array.values.name == keys->name || array.values.name == "deleted";
+    });
   }
+  PARAMO_RETURN_IF_ERROR(client::FindScales(source.parts, arrays));
   return source;
 }
 
@@ -250,8 +261,8 @@ absl::StatusOr<std::vector<std::string>> NumberedNames(
 }
 
 absl::StatusOr<ImportSource> ReadParts(std::span<const std::string> paths,
-                                       const ImportSelection& selection) {
-  PARAMO_RETURN_IF_ERROR(CheckSeriesAreComplete(paths));
+                                       const ImportSelection& selection,
+                                       std::span<const ImportPart> arrays) {
   std::vector<ImportPart> parts;
   for (const std::string& path : paths) {
     const absl::Status status = AppendParts(path, selection, parts);
@@ -262,17 +273,49 @@ absl::StatusOr<ImportSource> ReadParts(std::span<const std::string> paths,
   ImportSource source;
   for (const size_t i : order) source.parts.push_back(std::move(parts[i]));
   PARAMO_RETURN_IF_ERROR(client::CheckParts(source.parts));
+  PARAMO_RETURN_IF_ERROR(client::FindScales(source.parts, arrays));
   return source;
+}
+
+absl::StatusOr<std::vector<ImportPart>> ListArrays(
+    std::span<const std::string> paths) {
+  std::vector<ImportPart> arrays;
+  for (const std::string& path : paths) {
+    const absl::StatusOr<TensorFile> file = TensorFile::Open(path);
+    if (!file.ok()) {
+      return paths.size() > 1 ? Annotate(file.status(), path) : file.status();
+    }
+    for (const ArrayHeader& array : file->arrays()) {
+      arrays.push_back({path, array});
+    }
+  }
+  return arrays;
+}
+
+absl::StatusOr<ImportSource> SelectArrays(std::span<const std::string> paths,
+                                          const ImportSelection& selection) {
+  const bool may_have_parts = paths.size() > 1 || HasPattern(selection);
+  if (may_have_parts) PARAMO_RETURN_IF_ERROR(CheckSeriesAreComplete(paths));
+  PARAMO_ASSIGN_OR_RETURN(const auto arrays, ListArrays(paths));
+  if (!may_have_parts) return ReadOneArray(paths.front(), selection, arrays);
+  // A checkpoint may have a quantized array and its scale in different files.
+  const auto is_named = [&](const ImportPart& array) {
+    return array.values.name == selection.array;
+  };
+  if (std::ranges::count_if(arrays, is_named) == 1) {
+    const ImportPart& named = *std::ranges::find_if(arrays, is_named);
+    if (named.values.element_bytes == 1) {
+      return ReadOneArray(named.path, selection, arrays);
+    }
+  }
+  return ReadParts(paths, selection, arrays);
 }
 
 }  // namespace
 
 absl::StatusOr<ImportSource> ReadImportSource(
     std::span<const std::string> paths, const ImportSelection& selection) {
-  PARAMO_ASSIGN_OR_RETURN(ImportSource source,
-                          paths.size() > 1 || HasPattern(selection)
-                              ? ReadParts(paths, selection)
-                              : ReadOneArray(paths.front(), selection));
+  PARAMO_ASSIGN_OR_RETURN(ImportSource source, SelectArrays(paths, selection));
   PARAMO_ASSIGN_OR_RETURN(source.magnitude_max,
                           client::FindLargestMagnitude(source.parts));
   return source;

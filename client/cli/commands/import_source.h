@@ -33,8 +33,9 @@ struct ImportSource {
 // Reads all selected data once, so that a bad file is rejected before any row
 // changes. Only the keys are kept in memory.
 // Errors: INVALID_ARGUMENT  an ambiguous selection, a negative or repeated key,
-//                           a value that is not finite in float32, or parts
-//                           that do not make up one table
+//                           a value that is not finite in float32, an unknown
+//                           quantized layout, or parts that do not make up one
+//                           table
 //         DATA_LOSS         the file is damaged
 absl::StatusOr<ImportSource> ReadImportSource(
     std::span<const std::string> paths, const ImportSelection& selection);

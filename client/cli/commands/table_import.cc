@@ -5,6 +5,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "client/cli/commands.h"
+#include "client/cli/commands/import_bounds.h"
 #include "client/cli/commands/import_origin.h"
 #include "client/cli/commands/import_source.h"
 #include "client/cli/commands/table_rows.h"
@@ -101,6 +102,9 @@ absl::StatusOr<Imported> Import(const ClusterFlags& flags,
   ImportOrigin origin(flags, name, source.origin);
   if (!any_base && (table.ok() || missing)) {
     PARAMO_RETURN_IF_ERROR(origin.CheckBase(missing ? nullptr : &*table));
+  }
+  if (table.ok() || missing) {
+    PARAMO_RETURN_IF_ERROR(CheckKeysFitEmbedding(*cluster, name, source));
   }
   if (missing) {
     const std::string of_file = source.storage.empty() ? "f32" : source.storage;

@@ -1,7 +1,8 @@
 """Compares the CPU time of `paramo table import` with that of `cp`.
 
 The server's time lasts until it is idle again, and so includes storing the
-rows. Set PARAMO_MEMORY_LIMIT to import a table beyond the server's memory.
+rows. With --dtype=int8, each row has a scale.
+Set PARAMO_MEMORY_LIMIT to import a table beyond the server's memory.
 """
 
 import argparse
@@ -19,15 +20,18 @@ import paramo
 from paramo.local import binary
 
 FILES = 8
-IDLE_CORES = 0.03
+IDLE_CORES = 0.1  # an idle cluster takes 0.05 on a slow machine
 
 
 def write_parts(folder: Path, size: float, dim: int, dtype: str) -> list[Path]:
     rows = int(size / FILES / dim / np.dtype(dtype).itemsize)
     values = np.random.default_rng(0).random((rows, dim), np.float32)
     paths = [folder / f"{i}.safetensors" for i in range(FILES)]
+    arrays = {"weight": (127 * values).astype(dtype)}
+    if dtype == "int8":
+        arrays["weight_scale"] = values[:, :1] / 127
     for i, path in enumerate(paths):
-        save_file({f"shard_{i}": values.astype(dtype, copy=False)}, path)
+        save_file({f"shard_{i}.{k}": x for k, x in arrays.items()}, path)
     return paths
 
 
@@ -63,7 +67,7 @@ def main() -> None:
             idle, start = cpu_seconds_when_idle(pids), time.monotonic()
             importer = run(
                 *(binary("paramo"), "table", "import", "t", *paths),
-                "--array=shard_*",
+                "--array=shard_*.weight",
                 f"--storage={flags.storage}",
                 f"--address={local.address}",
             )

@@ -26,6 +26,7 @@ from pretrained_model import (  # noqa: E402
     train,
     train_rank,
 )
+from quantized_model import LAYOUTS, dequantized, save_quantized  # noqa: E402
 from safetensors.torch import load_file, save_file  # noqa: E402
 from torch.utils._python_dispatch import TorchDispatchMode  # noqa: E402
 
@@ -226,6 +227,104 @@ def test_an_embedding_of_tokens_trains_as_a_table_or_in_memory(
     assert_same(tmp_path / "saved", expected)
 
 
+@pytest.fixture
+def quantize(base, tmp_path):
+    """Returns a quantized checkpoint, and the path of its table's module."""
+
+    def quantize(layout):
+        if layout.startswith("parts"):
+            model, path = Plain.from_pretrained(base), TABLE
+        else:
+            model, path = Plain.from_config(llama()), "model.embed_tokens"
+        save_quantized(model, path, LAYOUTS[layout], tmp_path / "base")
+        return tmp_path / "base", path
+
+    return quantize
+
+
+def assert_loads_as(folder, expected):
+    model, report = Plain.from_pretrained(folder, output_loading_info=True)
+    assert not any(report.values())
+    torch.testing.assert_close(model.state_dict(), expected.state_dict())
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_two_workers_train_a_quantized_table_and_save_floats(
+    ranks, address, name, quantize, tmp_path, layout
+):
+    expected = dequantized(*quantize(layout))
+    train(expected, sgd(expected), BATCHES)
+    assert ranks.run(2, train_rank, address, name, tmp_path, "ddp") == [1, 0]
+    assert_loads_as(tmp_path / "ddp", expected)
+    assert_loads_as(tmp_path / "ddp-state", expected)
+
+
+def test_a_model_that_stays_quantized_is_saved_with_a_table_of_floats(
+    start, quantize, tmp_path, monkeypatch, capsys
+):
+    # Without a GPU, this check makes Transformers dequantize the other layers.
+    quantizer = "quantizer_finegrained_fp8.FineGrainedFP8HfQuantizer"
+    monkeypatch.setattr(
+        f"transformers.quantizers.{quantizer}.validate_environment",
+        lambda *_, **__: None,
+    )
+    folder, path = quantize("parts with one scale")
+    expected = dequantized(folder, path)
+    for saved in tmp_path / "first", tmp_path / "second":
+        model = load(folder)
+        with start(model, existing="reset"):
+            model.save_pretrained(saved)
+        assert model.is_quantized
+        assert part(PARTS - 1) in tensors_in(saved)
+        assert_loads_as(saved, expected)
+        folder = saved
+    headless = hf.AutoModel.from_pretrained(folder)
+    table = headless.get_submodule(path.removeprefix("model."))
+    assert table.weight.equal(expected.get_submodule(path).weight)
+    notice = f"{path}.weight was quantized in the pretrained checkpoint"
+    assert capsys.readouterr().err.count(notice) == 1
+
+
+@pytest.mark.parametrize("tables", [None, ["model.embed_tokens"]])
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+def test_quantized_rows_are_exact_as_a_table_and_in_memory(
+    start, quantize, tables, dtype
+):
+    folder, path = quantize("parts with one scale")
+    with remote.building(min_bytes=0):
+        model = Plain.from_pretrained(folder, dtype=dtype)
+    plain = Plain.from_pretrained(folder, dtype=dtype)
+    keys = torch.arange(plain.get_submodule(path).num_embeddings)
+    with start(model, tables=tables), torch.no_grad():
+        rows = (x.get_submodule(path)(keys) for x in (model, plain))
+        torch.testing.assert_close(*rows, rtol=0, atol=0)
+
+
+SCALE = "model.embed_tokens.embedding_scale"
+INT8 = "model.embed_tokens.embedding_quantized"
+
+
+@pytest.mark.parametrize(
+    ("edit", "message"),
+    [
+        (lambda x: x.pop(SCALE), "no scale"),
+        (lambda x: x.update({SCALE: x[SCALE][:7]}), "equal blocks"),
+        (lambda x: x.update({INT8: x[INT8].byte()}), "does not know"),
+        (lambda x: x.update({INT8: x[INT8].float()}), "does not know"),
+        (lambda x: x.update({INT8: x[INT8][:, 4:].clone()}), "8 columns"),
+        (lambda x: x.update({f"{INT8}_min": x[SCALE] * 2}), "comes with"),
+        (lambda x: x.update({f"{INT8}_packed": x.pop(INT8)}), "no rows"),
+    ],
+)
+def test_an_unknown_quantized_layout_is_refused(
+    quantize, tmp_path, edit, message
+):
+    folder, _ = quantize("int8 rows")
+    with pytest.raises(paramo.InvalidArgument, match=message) as caught:
+        load(edited(folder, tmp_path / "bad", edit))
+    assert "outside paramo.torch.building()" in caught.value.hint
+
+
 def spoil(tensors):
     """The import stops at the last row."""
     tensors[part(PARTS - 1)][-1] = torch.nan
@@ -400,9 +499,10 @@ def test_a_smaller_table_is_not_resumed(start, base):
 
 
 def test_transformers_is_unchanged_after_the_block(base):
-    before = dict(vars(hf.PreTrainedModel))
+    classes = hf.PreTrainedModel, hf.quantizers.HfQuantizer
+    before = [dict(vars(x)) for x in classes]
     load(base)
-    assert dict(vars(hf.PreTrainedModel)) == before
+    assert [dict(vars(x)) for x in classes] == before
 
 
 def test_a_failed_save_leaves_the_earlier_model_or_none(

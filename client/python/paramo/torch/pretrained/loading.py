@@ -19,17 +19,24 @@ from typing import Any, NamedTuple
 
 from torch import Tensor, nn
 
+from paramo import _core
 from paramo.errors import InvalidArgument
 from paramo.torch.messages import warn
+from paramo.torch.pretrained import quantized
 from paramo.torch.table.initial.row_files import RowFiles, Stamp, stamp_of
 
 _LOADER = "_load_pretrained_model"
 _DISTRIBUTED_LOADER = "_load_and_finalize_distributed_pretrained_model"
+_QUANTIZER_HOOK = "preprocess_model"
 _RELEASE_MIN = 5, 27
 _DTYPES = "F32", "F16", "BF16"
 _LOAD_WHOLE = (
     "to load the embedding into memory, call from_pretrained outside "
     "paramo.torch.building()"
+)
+_DEQUANTIZE = (
+    f"save the table as {', '.join(_DTYPES)}, or as FP8 or int8 with a scale; "
+    f"{_LOAD_WHOLE}"
 )
 
 
@@ -61,7 +68,11 @@ class PretrainedLoads(contextlib.ExitStack):
         if package is None or self._is_watching:
             return
         self._is_watching = True
-        if not hasattr(package.PreTrainedModel, _LOADER):
+        quantizer = getattr(package, "HfQuantizer", type)
+        has_loader = hasattr(package.PreTrainedModel, _LOADER)
+        if has_loader and hasattr(quantizer, _QUANTIZER_HOOK):
+            self._wrap_quantizers(quantizer)
+        else:
             warn(
                 "with this release of Transformers, from_pretrained loads "
                 "large embeddings into memory; upgrade Paramo"
@@ -71,6 +82,19 @@ class PretrainedLoads(contextlib.ExitStack):
                 self._wrap(base, _LOADER, self._load)
             if _DISTRIBUTED_LOADER in vars(base):
                 self._wrap(base, _DISTRIBUTED_LOADER, _refuse)
+
+    def _wrap_quantizers(self, base: type) -> None:
+        """A quantizer replaces modules before the checkpoint is read."""
+        plain = getattr(base, _QUANTIZER_HOOK)
+
+        @functools.wraps(plain)
+        def wrapped(own: Any, model: Any, *args: Any, **kwargs: Any) -> Any:
+            tables = self._unloaded(model)
+            with quantized.keeping_embeddings(own, model, tables):
+                return plain(own, model, *args, **kwargs)
+
+        setattr(base, _QUANTIZER_HOOK, wrapped)
+        self.callback(setattr, base, _QUANTIZER_HOOK, plain)
 
     def _wrap(self, base: type, name: str, load: Callable[..., Any]) -> None:
         """Both loaders take the model as their first argument."""
@@ -122,13 +146,15 @@ class PretrainedLoads(contextlib.ExitStack):
             )
         with contextlib.ExitStack() as opened:
             stored = _open(paths, opened)
-            mapping = config.weight_mapping or []
+            given = config.weight_mapping or []
+            mapping = [x for x in map(quantized.without_scales, given) if x]
+            sources, others = _sources(model, mapping, stored, tables)
             files = {
-                key: _row_files(key, tables[key], names, stored)
-                for key, names in _sources(model, mapping, stored, tables)
+                key: _row_files(key, tables[key], names, others, stored)
+                for key, names in sources.items()
                 if names or _has_other_entries(model, key, stored)
             }
-            left = {name for x in files.values() for _, name in x.parts}
+            left = {y for x in files.values() for _, y in x.parts + x.scales}
             arguments["state_dict"] = {
                 name: x.lazy for name, x in stored.items() if name not in left
             }
@@ -136,6 +162,9 @@ class PretrainedLoads(contextlib.ExitStack):
             keys = arguments.get("expected_keys") or model.state_dict()
             arguments["expected_keys"] = [x for x in keys if x not in tables]
             report, *rest = plain(**arguments)
+        # A save splits a table as it was split, but without the quantizer.
+        if used := [x for x in mapping if x not in given and x.was_used()]:
+            model._weight_conversions += used
         # Transformers initializes and reports the tables that have no files.
         for key, own in files.items():
             weight = tables[key]
@@ -144,6 +173,8 @@ class PretrainedLoads(contextlib.ExitStack):
             vars(module)["_is_hf_initialized"] = True
             vars(weight)["_is_hf_initialized"] = True
             self._record_of(weight).files = own
+            if own.scales:
+                quantized.note_load(model, key)
         return report, *rest
 
 
@@ -166,11 +197,14 @@ def _sources(
     mapping: Sequence[Any],
     names: Collection[str],
     keys: Collection[str],
-) -> list[tuple[str, list[str]]]:
-    """Returns each key with the names of its consecutive parts, as the model's
-    conversion `mapping` defines them."""
+) -> tuple[dict[str, list[str]], list[str]]:
+    """Returns the names of each key's consecutive parts, as the model's
+    conversion `mapping` defines them. Also returns the names that the model has
+    no place for, among which are the parts' scales."""
     core = importlib.import_module("transformers.core_model_loading")
     state = model.state_dict()
+    aliases = {quantized.stored_key(model, key): key for key in keys}
+    state |= {alias: state[key] for alias, key in aliases.items()}
 
     def rename(name: str, transforms: Sequence[Any]) -> Any:
         renamings = [x for x in transforms if not hasattr(x, "operations")]
@@ -183,8 +217,12 @@ def _sources(
 
     probe = copy.deepcopy(mapping)  # a transform remembers what it has matched
     found: dict[str, list[str]] = {key: [] for key in keys}
+    others = set()
     for name in sorted(names, key=core.dot_natural_key):
         key, pattern = rename(name, probe)
+        key = aliases.get(key, key)
+        if key not in state:
+            others.add(name)
         if key not in found:
             continue
         rename(name, mapping)  # `save_pretrained` reverts only those in use
@@ -197,7 +235,7 @@ def _sources(
                     "merely join consecutive rows",
                     _LOAD_WHOLE,
                 )
-    return list(found.items())
+    return found, [x for x in names if x in others]
 
 
 def _joins_rows(transform: Any, core: Any) -> bool:
@@ -215,7 +253,11 @@ def _has_other_entries(model: Any, key: str, names: Collection[str]) -> bool:
 
 
 def _row_files(
-    key: str, weight: Tensor, names: list[str], stored: Mapping[str, _Stored]
+    key: str,
+    weight: Tensor,
+    names: list[str],
+    others: list[str],
+    stored: Mapping[str, _Stored],
 ) -> RowFiles:
     """Raises InvalidArgument unless the parts make up exactly the weight."""
     count, dim = weight.shape
@@ -223,21 +265,20 @@ def _row_files(
         raise _refusal(
             f"the checkpoint has no rows for {key}",
             "load a folder that save_pretrained has written. A Trainer's "
-            "checkpoint that refers to a snapshot needs resume_from_checkpoint",
+            "checkpoint that refers to a snapshot needs "
+            "resume_from_checkpoint. If the rows are in a quantized layout, "
+            f"dequantize them; {_LOAD_WHOLE}",
         )
     hint = "check that the checkpoint is complete, and fits the configuration"
     found = 0
     for name in names:
         shape = stored[name].lazy.get_shape()
-        if (dtype := stored[name].lazy.get_dtype()) not in _DTYPES:
-            raise _refusal(
-                f"{name} has the type {dtype}",
-                f"convert it to one of {', '.join(_DTYPES)}",
-            )
+        dtype = stored[name].lazy.get_dtype()
         if shape[1:] != [dim]:
             raise _refusal(
-                f"{name} has the shape {shape}, but {key} has {dim} columns",
-                hint,
+                f"{name} has the shape {shape} and the type {dtype}, but {key} "
+                f"has {dim} columns",
+                hint if dtype in _DTYPES else _DEQUANTIZE,
             )
         found += shape[0]
     if found != count:
@@ -249,8 +290,15 @@ def _row_files(
             f"resize_token_embeddings. Otherwise {hint}",
         )
     parts = tuple((stored[x].path, x) for x in names)
-    stamps = {stored[x].path: stored[x].stamp for x in names}
-    return RowFiles(parts, (count, dim), stamps)
+    try:
+        scales = _core.find_scales(parts, [(stored[x].path, x) for x in others])
+    except InvalidArgument as error:
+        raise _refusal(error.message, _DEQUANTIZE) from None
+    for name in () if scales else names:
+        if (dtype := stored[name].lazy.get_dtype()) not in _DTYPES:
+            raise _refusal(f"{name} has the type {dtype}", _DEQUANTIZE)
+    stamps = {path: stored[name].stamp for path, name in (*parts, *scales)}
+    return RowFiles(parts, tuple(sorted(scales)), (count, dim), stamps)
 
 
 def _check_release() -> None:

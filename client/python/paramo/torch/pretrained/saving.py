@@ -21,7 +21,7 @@ from torch import Tensor, distributed, nn
 from paramo.errors import InvalidArgument
 from paramo.internal import Link
 from paramo.torch import callers, foreign, private
-from paramo.torch.pretrained import tensor_file
+from paramo.torch.pretrained import quantized, tensor_file
 from paramo.torch.pretrained.folder import Folder
 from paramo.torch.step.module import TableModule
 from paramo.torch.table.checkpoints import checkpoint
@@ -89,10 +89,13 @@ def save_pretrained(
     writes = is_main_process and is_first
     tables = _tables(model)
     with contextlib.ExitStack() as stack:
+        stack.enter_context(quantized.saveable(model))
         for module in tables.values():
             stack.enter_context(module._leaving_rows_out())
         if state_dict is None:
             state = _dense_state(model, writes)
+        elif getattr(model, "hf_quantizer", None) is not None:
+            state = {}  # Transformers saves the model's own state instead
         else:
             state = dict(state_dict)
             tables = {k: x for k, x in tables.items() if _take(state, k, x)}
@@ -114,6 +117,7 @@ def _write(
     entries: dict[str, tensor_file.Entry] = {}
     for prefix, module in tables.items():
         entries |= _entries(model, f"{prefix}weight", module._rows, converts)
+        quantized.announce_save(module, f"{prefix}weight")
     size_max = options.get("max_shard_size", _FILE_SIZE_MAX)
     with Folder.inside(target, options.get("variant")) as folder:
         save_dense(folder.path)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import importlib
 import os
 
 import torch
@@ -33,11 +32,13 @@ class RowFiles:
 
     Attributes:
         parts: the path of each tensor's file, and the tensor's name.
+        scales: the same for the factors of quantized parts.
         shape: of all parts together.
         stamps: of each file by its path, as of the load of the other layers.
     """
 
     parts: tuple[tuple[str, str], ...]
+    scales: tuple[tuple[str, str], ...]
     shape: tuple[int, int]
     stamps: dict[str, Stamp]
 
@@ -55,17 +56,20 @@ class RowFiles:
     def read(self, dtype: torch.dtype) -> Tensor:
         """Returns all rows, for an embedding that stays a dense parameter."""
         self.check_unchanged()
-        safetensors = importlib.import_module("safetensors")
         values = torch.empty(self.shape, dtype=dtype, device="cpu")
-        first = 0
-        for path, name in self.parts:
-            with safetensors.safe_open(path, "pt", backend="pread") as file:
-                part = file.get_tensor(name)
-            values[first : first + len(part)] = part
-            first += len(part)
+        rest = values.view(-1)
+
+        def take(piece: bytearray) -> None:
+            nonlocal rest
+            floats = torch.frombuffer(piece, dtype=torch.float32)
+            rest[: len(floats)] = floats
+            rest = rest[len(floats) :]
+
+        _core.read_parts(self.parts, self.scales, take)
         return values
 
     def load(self, cluster: Cluster, table: Table) -> None:
         """Streams the rows into `table`, and then drops the table's mark."""
         self.check_unchanged()
-        _core.import_parts(Link(cluster).native, table._core, list(self.parts))
+        native = Link(cluster).native
+        _core.import_parts(native, table._core, self.parts, self.scales)
