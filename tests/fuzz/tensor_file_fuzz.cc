@@ -8,7 +8,7 @@ namespace {
 
 // Reads the arrays whose names end with `suffix` as parts, with their scales.
 void ReadScaledParts(const std::string& path, const paramo::TensorFile& file,
-                     absl::string_view suffix, bool is_archive) {
+                     const char* suffix, bool is_archive) {
   std::vector<paramo::client::ImportPart> arrays;
   std::vector<paramo::client::ImportPart> parts;
   for (const paramo::ArrayHeader& array : file.arrays()) {
