@@ -128,6 +128,7 @@ Status ImportRows(Cluster& cluster, const Table& table, const RowImport& import,
       });
   PARAMO_RETURN_IF_ERROR(sender.Finish());
   PARAMO_RETURN_IF_ERROR(FromFileStatus(read));
+  if (import.keeps_mark) return {};
   return cluster.DropTables({WriteMarkName(table.name())});
 }
 
@@ -145,7 +146,8 @@ Result<uint64_t> ImportNumberedRows(Cluster& cluster, const Table& table,
   }
   uint64_t rows = 0;
   const RowImport import = {.parts = parts,
-                            .interrupted = std::move(interrupted)};
+                            .interrupted = std::move(interrupted),
+                            .keeps_mark = true};
   PARAMO_RETURN_IF_ERROR(ImportRows(cluster, table, import, rows));
   return rows;
 }

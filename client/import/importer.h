@@ -20,6 +20,7 @@ struct RowImport {
   std::span<const uint64_t> deleted = {};  // removed before the first row
   // Polled before each batch of 4 MiB. True ends the import with CANCELLED.
   std::function<bool()> interrupted = {};
+  bool keeps_mark = false;  // the caller has more to write, and drops the mark
 };
 
 // Converts an error of the files.
@@ -36,7 +37,7 @@ Status ImportRows(Cluster& cluster, const Table& table, const RowImport& import,
                   uint64_t& rows);
 
 // Imports the result of FindParts into a sparse table as consecutive rows.
-// Returns the number of rows.
+// Returns the number of rows, and leaves the table's mark to the caller.
 // Errors: those of ImportRows; INVALID_ARGUMENT if the table has another width
 Result<uint64_t> ImportNumberedRows(Cluster& cluster, const Table& table,
                                     std::span<const ImportPart> parts,

@@ -170,7 +170,7 @@ def test_python_imports_parts_in_the_given_order(cluster, table, tmp_path):
     assert import_parts(cluster, table, numbered_files(tmp_path)[::-1]) == 34
     expected = np.concatenate(PARTS[::-1])
     assert rows(table) == dict(enumerate(expected.tolist()))
-    assert not is_marked(cluster, table)
+    assert is_marked(cluster, table)  # until the run has uploaded all tables
 
 
 def test_python_checks_the_headers_first(cluster, table, tmp_path):
@@ -218,5 +218,4 @@ def test_ctrl_c_stops_python(cluster, table, local_faults, tmp_path):
     assert is_marked(cluster, table)
     assert len(rows(table)) < len(VALUES)
     import_parts(cluster, table, parts)
-    assert not is_marked(cluster, table)
     assert rows(table) == NUMBERED

@@ -33,7 +33,7 @@ from paramo.torch.table.initial import upload
 from paramo.torch.table.initial.reset import TableReset, admit_reset
 from paramo.torch.table.kept_rows import KeptRows
 from paramo.torch.table.local_rows import LocalRows
-from paramo.torch.table.marks import Marks, WriteCheck, mark_uploads
+from paramo.torch.table.marks import Marks, WriteCheck
 from paramo.torch.table.role import OWN_TABLE, Origin, Role
 from paramo.torch.table.row_source import TableRows
 from paramo.torch.table.rules import translate
@@ -343,8 +343,6 @@ class Rows:
                     self._add_missing(table, *staged, edits)
             elif self.local.files:
                 self.local.files.load(self.cluster, table)
-                # The import drops the mark, but other tables may yet fail.
-                mark_uploads(self.cluster, [table])
             elif staged is not None:
                 keys, values = staged
                 if moments and not has_moments and len(keys) != self.count:

@@ -13,7 +13,6 @@ from torch import Tensor
 from paramo.cluster import Cluster
 from paramo.table import Table
 from paramo.torch.table.initial.row_files import RowFiles
-from paramo.torch.table.marks import mark_uploads
 
 _PIECE_BYTES = 4 << 20
 
@@ -43,9 +42,7 @@ class ResizedFiles:
         return torch.cat([kept, added.to(dtype)])
 
     def load(self, cluster: Cluster, table: Table) -> None:
-        """Leaves the table's mark in place."""
         self.files.load(cluster, table)
-        mark_uploads(cluster, [table])
         old, new = self.files.shape[0], self.shape[0]
         for keys in self._pieces(new, old):
             table.delete(keys)

@@ -14,16 +14,17 @@ from paramo.internal import Link
 from paramo.table import Table
 from paramo.torch.messages import invalid
 
-Stamp = tuple[int, int, int] | None
+Stamp = tuple[int, int] | None
 
 
 def stamp_of(path: str) -> Stamp:
-    """Identifies a file's content. A missing file has None."""
+    """Identifies a file's content. A missing file has None. The inode is left
+    out, because a FUSE mount may assign it anew."""
     try:
         status = os.stat(path)
     except FileNotFoundError:
         return None
-    return status.st_size, status.st_mtime_ns, status.st_ino
+    return status.st_size, status.st_mtime_ns
 
 
 @dataclasses.dataclass(frozen=True)
@@ -69,7 +70,7 @@ class RowFiles:
         return values
 
     def load(self, cluster: Cluster, table: Table) -> None:
-        """Streams the rows into `table`, and then drops the table's mark."""
+        """Streams the rows into `table`, and leaves the table's mark."""
         self.check_unchanged()
         native = Link(cluster).native
         _core.import_parts(native, table._core, self.parts, self.scales)
