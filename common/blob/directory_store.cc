@@ -58,6 +58,41 @@ absl::StatusOr<std::vector<std::string>> Entries(const Descriptor& folder,
   return names;
 }
 
+// The top of a store decides the access of other users, so a store that has
+// been opened to them stays open. The umask still applies.
+constexpr mode_t kClosedMode = 0770;
+constexpr mode_t kOpenMode = 0777;
+
+absl::Status CreateRoot(const std::filesystem::path& root) {
+  std::filesystem::path prefix;
+  for (const std::filesystem::path& part : root) {
+    prefix /= part;
+    std::error_code ignored;
+    if (!std::filesystem::exists(prefix, ignored) &&
+        ::mkdir(prefix.c_str(), kClosedMode) != 0 && errno != EEXIST) {
+      return ErrnoStatus(errno, "cannot create " + root.string());
+    }
+  }
+  return absl::OkStatus();
+}
+
+// A root that the user has made may be open to all. Its folders are then closed
+// to other users, unless they can already enter one.
+mode_t ChooseTopFolderMode(const Descriptor& root) {
+  struct stat info{};
+  if (::fstat(root.get(), &info) == 0 && (info.st_mode & S_IXOTH) == 0) {
+    return kOpenMode;
+  }
+  const auto is_open = [&](const std::string& name) {
+    return !name.starts_with('.') &&
+           ::fstatat(root.get(), name.c_str(), &info, 0) == 0 &&
+           S_ISDIR(info.st_mode) && (info.st_mode & S_IXOTH) != 0;
+  };
+  const auto names = Entries(root, "");
+  return names.ok() && std::ranges::any_of(*names, is_open) ? kOpenMode
+                                                            : kClosedMode;
+}
+
 class FileWriter final : public BlobWriter {
  public:
   FileWriter(Descriptor folder, std::string path)
@@ -122,9 +157,7 @@ class DirectoryStore final : public BlobStore {
   absl::StatusOr<std::unique_ptr<BlobWriter>> Create(
       const std::string& key) override {
     PARAMO_RETURN_IF_ERROR(CheckBlobKey(key));
-    std::error_code error;
-    std::filesystem::create_directories(root_, error);
-    if (error) return ErrnoStatus(error.value(), "cannot create " + root_);
+    PARAMO_RETURN_IF_ERROR(CreateRoot(root_));
     PARAMO_ASSIGN_OR_RETURN(Descriptor folder,
                             OpenFolder(FolderOf(key), Missing::kCreate));
     auto writer = std::make_unique<FileWriter>(std::move(folder), UrlOf(key));
@@ -217,12 +250,16 @@ class DirectoryStore final : public BlobStore {
     const std::vector<std::string> names =
         absl::StrSplit(folder, '/', absl::SkipEmpty());
     for (const std::string& name : names) {
+      const bool is_top = path == root_;
       absl::StrAppend(&path, "/", name);
       if (missing == Missing::kCreate &&
-          (::mkdirat(current.get(), name.c_str(), 0777) != 0 ||
-           ::fsync(current.get()) != 0) &&
-          errno != EEXIST) {
-        return Failure("create", path);
+          ::faccessat(current.get(), name.c_str(), F_OK, 0) != 0) {
+        const mode_t mode = is_top ? ChooseTopFolderMode(current) : kOpenMode;
+        if ((::mkdirat(current.get(), name.c_str(), mode) != 0 ||
+             ::fsync(current.get()) != 0) &&
+            errno != EEXIST) {
+          return Failure("create", path);
+        }
       }
       Descriptor next(
           ::openat(current.get(), name.c_str(), kFolderFlags | O_NOFOLLOW));

@@ -2,6 +2,7 @@
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 
 #include <cerrno>
@@ -49,6 +50,34 @@ TEST(DirectoryStore, FirstCommitWins) {
   ASSERT_TRUE(store->Put("a/b", "first").ok());
   EXPECT_TRUE(absl::IsAlreadyExists(late->Commit()));
   EXPECT_EQ(store->Get("a/b", 5).value(), "first");
+}
+
+TEST(DirectoryStore, OnlyAStoreThatIsAlreadySharedAdmitsOtherUsers) {
+  namespace fs = std::filesystem;
+  const ScratchDirectory scratch;
+  const auto put = [&](const std::string& root, const std::string& key) {
+    const mode_t before = ::umask(022);
+    EXPECT_TRUE(
+        MakeDirectoryStore(fs::path(scratch.path) / root)->Put(key, "").ok());
+    ::umask(before);
+  };
+  const auto mode_of = [&](const std::string& path) {
+    return fs::status(fs::path(scratch.path) / path).permissions();
+  };
+  put("new/models/m", "chunks/1/2");
+  EXPECT_EQ(mode_of("new"), fs::perms{0750});
+  EXPECT_EQ(mode_of("new/models/m"), fs::perms{0750});
+
+  const fs::path made = fs::path(scratch.path) / "made";
+  fs::create_directory(made);
+  fs::permissions(made, fs::perms{0755});
+  put("made", "pending/1");
+  put("made", "chunks/1/2");
+  EXPECT_EQ(mode_of("made/chunks"), fs::perms{0750});
+
+  fs::permissions(made / "chunks", fs::perms{0755});
+  put("made", "pins/1");
+  EXPECT_EQ(mode_of("made/pins"), fs::perms{0755});
 }
 
 TEST(DirectoryStore, DiscardedWriterCannotCommit) {
