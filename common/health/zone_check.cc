@@ -84,6 +84,30 @@ bool SharesHostNeedlessly(const v1::Shard& shard,
   return used.size() < std::min(replicas, hosts_wanted);
 }
 
+Finding FindCriticalHosts(const v1::ClusterState& state) {
+  size_t servers = 0;
+  std::map<std::string, std::set<uint32_t>> hosts;
+  for (const v1::Server& server : state.servers()) {
+    if (server.drained()) continue;
+    ++servers;
+    if (!server.host().empty()) hosts[server.host()].insert(server.id());
+  }
+  Finding finding = Good("replicas use as many as they can");
+  for (const auto& [name, ids] : hosts) {
+    std::string why = WhyCritical(state, servers, ids);
+    if (why.empty()) continue;
+    const auto first =
+        std::ranges::find(state.servers(), *ids.begin(), &v1::Server::id);
+    AddProblem(finding, Verdict::kCare,
+               absl::StrCat("losing the host of server ",
+                            Printable(first->name()), " would stop training"),
+               {std::move(why)},
+               "give the hosts equally many servers; three replicas need three "
+               "hosts");
+  }
+  return finding;
+}
+
 std::string AdviseOnSharedHosts(const v1::PendingMoves& moves) {
   if (moves.without_room() > 0) {
     return "add disk space or servers on the other hosts, until they have room "
@@ -141,7 +165,7 @@ Result CheckHosts(const Observation& seen) {
       std::ranges::count_if(state.shards(), [&](const v1::Shard& shard) {
         return SharesHostNeedlessly(shard, hosts, wanted);
       });
-  if (sharing == 0) return Good("replicas use as many as they can");
+  if (sharing == 0) return FindCriticalHosts(state);
   return Finding{"", Verdict::kCare,
                  absl::StrCat(sharing, " of ", state.shards_size(),
                               " shards have several replicas on one host, "

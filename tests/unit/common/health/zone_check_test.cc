@@ -74,8 +74,18 @@ struct HostedCluster : ObservedCluster {
   }
 
   Finding Examine() const { return CheckHosts(seen).value_or(Finding()); }
-  bool IsReported() const { return Examine().verdict == Verdict::kCare; }
+  bool IsReported() const {
+    return Examine().found.contains("several replicas on one host");
+  }
 };
+
+TEST(HostCheck, WarnsIfTheLossOfOneHostWouldStopTraining) {
+  const Finding uneven = HostedCluster("aab", {1, 3}).Examine();
+  EXPECT_EQ(uneven.verdict, Verdict::kCare);
+  EXPECT_THAT(uneven.found, HasSubstr("it has 2 of 3 servers"));
+  EXPECT_NE(HostedCluster("aabb", {1, 3}).Examine().verdict, Verdict::kCare);
+  EXPECT_NE(HostedCluster("abc", {1, 2}).Examine().verdict, Verdict::kCare);
+}
 
 TEST(HostCheck, ReportsOnlyReplicasThatCouldUseMoreHosts) {
   EXPECT_TRUE(HostedCluster("aab", {1, 2}).IsReported());
