@@ -6,6 +6,9 @@
 
 #include <algorithm>
 #include <cerrno>
+#include <cstdint>
+#include <fstream>
+#include <limits>
 #include <utility>
 #include <vector>
 
@@ -52,6 +55,17 @@ bool IsGroupMember(uid_t user, gid_t group) {
   return std::ranges::contains(groups, group);
 }
 
+// The initial namespace maps all users in one line. In any other, the kernel
+// reports the unmapped users as nobody.
+bool IsInUserNamespace() {
+  std::ifstream map("/proc/self/uid_map");
+  uint64_t inside = 0;
+  uint64_t outside = 0;
+  uint64_t count = 0;
+  return map >> inside >> outside >> count &&
+         count != std::numeric_limits<uid_t>::max();
+}
+
 std::string DescribeAllowedUsers(uid_t own_user, const std::string& group) {
   std::string text = "the local user root";
   if (own_user != 0) {
@@ -62,6 +76,9 @@ std::string DescribeAllowedUsers(uid_t own_user, const std::string& group) {
         " and root");
   }
   if (!group.empty()) absl::StrAppend(&text, ", and the group ", group);
+  if (IsInUserNamespace()) {
+    absl::StrAppend(&text, ", as far as its user namespace maps them");
+  }
   return text;
 }
 
