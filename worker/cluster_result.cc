@@ -1,6 +1,7 @@
 // paramo-worker --json on a cluster: writes the result of a job that has ended.
 #include <cerrno>
 #include <cmath>
+#include <filesystem>
 #include <fstream>
 #include <iostream>
 
@@ -57,12 +58,31 @@ absl::Status WriteClusterResult(const WorkerOptions& options) {
   return WriteResultLine(options, result);
 }
 
-absl::Status WriteDayResult(const WorkerOptions& options, uint64_t version,
-                            const std::map<std::string, double>& metrics) {
+absl::Status WriteDayResult(const WorkerOptions& options,
+                            const DayResult& day) {
   JsonValue result = JsonValue::Object(
-      {{"event", "result"}, {"job", options.job.job}, {"version", version}});
-  for (const auto& [name, value] : metrics) result.Set(name, value);
+      {{"event", "result"},
+       {"job", options.job.job},
+       {"day", day.day},
+       {"version", day.version == 0 ? JsonValue() : JsonValue(day.version)},
+       {"promoted", day.is_promoted}});
+  if (!day.refusal.empty()) result.Set("refusal", day.refusal);
+  for (const auto& [name, value] : day.metrics) result.Set(name, value);
   return WriteResultLine(options, result);
+}
+
+// Any other file may be an input that was named by mistake.
+void RemoveEarlierResult(const std::string& json_file) {
+  namespace fs = std::filesystem;
+  constexpr std::string_view kStart = R"({"event": )";
+  std::error_code ignored;
+  if (json_file == "-" || !fs::is_regular_file(json_file, ignored)) return;
+  std::string start(kStart.size(), '\0');
+  std::ifstream(json_file).read(start.data(), std::ssize(start));
+  if (start != kStart) return;
+  if (fs::is_symlink(json_file, ignored) || !fs::remove(json_file, ignored)) {
+    fs::resize_file(json_file, 0, ignored);
+  }
 }
 
 }  // namespace paramo

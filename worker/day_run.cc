@@ -13,6 +13,7 @@
 #include "common/versions/gate.h"
 #include "paramo/versions.h"
 #include "worker/data/cell_text.h"
+#include "worker/day_comparison.h"
 #include "worker/job_start.h"
 #include "worker/release/day_lock.h"
 #include "worker/release/day_plan.h"
@@ -32,7 +33,7 @@ constexpr int kLockedStepsMax = 2 * kDayTrainingsMax;
 class DayRun {
  public:
   DayRun(Cluster& cluster, const versions::Registry& registry,
-         const WorkerOptions& options, DayInput input,
+         const WorkerOptions& options, const DayInput& input,
          const std::atomic<bool>& stop, WorkerEnd& end)
       : cluster_(cluster),
         registry_(registry),
@@ -48,7 +49,13 @@ class DayRun {
                               FetchDayFacts(cluster_, registry_, job_, input_));
       const DayStep step = ChooseDayStep(facts);
       if (step == DayStep::kNone) return Finish(facts);
-      if (step == DayStep::kRefuse) return RefuseRepeat(*facts.promoted);
+      if (step == DayStep::kRefuse) {
+        return Refuse(facts.result, facts.standing.refusal);
+      }
+      if (step == DayStep::kPromote && !job_.release.promotes &&
+          !input_.is_accepted) {
+        return LeaveUnpromoted(facts);
+      }
       if (step == DayStep::kBegin || step == DayStep::kTrain) {
         PARAMO_RETURN_IF_ERROR(CheckMayTrainAgain(facts));
       }
@@ -121,7 +128,12 @@ class DayRun {
 
   void Train(const DayFacts& facts) {
     WorkerOptions options = options_;
-    options.job.run = {.day = facts.day, .data = facts.data};
+    if (!input_.is_accepted) options.job.release.accepted_day.clear();
+    versions::DayList days = facts.standing.days;
+    days.Add(input_.day);
+    options.job.run = {.day = facts.day,
+                       .days_record = FormatDayList(days),
+                       .columns = input_.data.columns};
     end_.is_reported = false;
     last_training_ = Training{RunDataParallel(options, stop_, end_.is_reported),
                               facts.has_begun_training()};
@@ -132,9 +144,13 @@ class DayRun {
   absl::Status Publish(const DayFacts& facts) {
     absl::Status status = AwaitIdleJob(cluster_, job_.job, stop_);
     if (!status.ok()) return status;
+    const auto metrics =
+        CompareWithAliasVersion(cluster_, job_, facts.standing);
+    if (!metrics.ok()) return ReportEnd(facts.run.id, metrics.status());
     const Result<VersionInfo> version =
         PublishModel(cluster_, job_.table_prefix,
                      {.store = job_.release.store,
+                      .metrics = *metrics,
                       .progress = WhileLocked(),
                       .make_default = true});
     if (!version.ok()) {
@@ -150,12 +166,22 @@ class DayRun {
 
   absl::Status Promote(const DayFacts& facts) {
     const versions::Version& version = *facts.result;
-    const std::string& alias = job_.release.alias;
-    const absl::Status passed = versions::CheckGate(facts.list, alias, version);
-    if (!passed.ok()) return Refuse(version, passed);
+    const DayStanding& standing = facts.standing;
+    if (!input_.is_accepted) PARAMO_RETURN_IF_ERROR(PassGate(facts));
+    // `from` keeps the consent from applying to a later state of the alias.
     const Result<AliasChange> change =
         ModelVersions(job_.table_prefix, job_.release.store)
-            .Promote(absl::StrCat(version.number), {.alias = alias});
+            .Promote(
+                absl::StrCat(version.number),
+                {.alias = job_.release.alias,
+                 .notes = input_.is_accepted ? "--accept" : "",
+                 .force = input_.is_accepted,
+                 .change_days = input_.is_accepted || standing.is_new_model,
+                 .from = standing.start ? standing.start->number : 0});
+    if (change.status().code() == Code::kAborted &&
+        ++lost_promotions_ <= kDayTrainingsMax) {
+      return absl::OkStatus();
+    }
     if (!change.ok()) {
       return ReportEnd(version.run_id, FromClient(change.status()));
     }
@@ -165,29 +191,66 @@ class DayRun {
     return absl::OkStatus();
   }
 
-  absl::Status RefuseRepeat(const versions::Version& version) {
-    const std::string reason = absl::StrCat(
-        "version ", version.number, " has this day, and ", job_.release.alias,
-        " was moved back from it; to train the day again, correct its data or "
-        "make any change to the job file");
-    return Refuse(version, absl::FailedPreconditionError(reason));
+  absl::Status PassGate(const DayFacts& facts) {
+    const versions::GateVerdict verdict =
+        JudgeVersion(facts.standing.list, job_.release.alias, *facts.result);
+    if (!verdict.notice.empty()) LogWarning("%s", verdict.notice);
+    if (verdict.refusal.empty()) return absl::OkStatus();
+    return Refuse(
+        facts.result,
+        absl::StrCat(
+            verdict.refusal,
+            ". If the day is right, repeat the command with `--accept ",
+            input_.day.Label(),
+            "`. `paramo model promote` with --force works only until "
+            "another day is promoted"));
   }
 
-  absl::Status Refuse(const versions::Version& version, absl::Status reason) {
+  absl::Status LeaveUnpromoted(const DayFacts& facts) {
+    lock_ = nullptr;
+    PARAMO_RETURN_IF_ERROR(PassGate(facts));
+    const versions::Version& version = *facts.result;
+    LogInfo(
+        "the day is done: version %d of model %s has passed the gate, and "
+        "awaits `paramo model promote`",
+        version.number, job_.table_prefix);
+    ReportEnd(version.run_id, absl::OkStatus()).IgnoreError();
+    return WriteResult({.version = version.number, .metrics = version.metrics});
+  }
+
+  absl::Status Refuse(const std::optional<versions::Version>& version,
+                      const std::string& reason) {
+    lock_ = nullptr;
     end_.is_refused = true;
-    return ReportEnd(version.run_id, std::move(reason));
+    DayResult result = {.refusal = reason};
+    if (version) {
+      result.version = version->number;
+      result.metrics = version->metrics;
+    }
+    if (const absl::Status written = WriteResult(result); !written.ok()) {
+      LogWarning("%s", written.message());
+    }
+    return ReportEnd(version ? version->run_id : 0,
+                     absl::FailedPreconditionError(reason));
   }
 
   absl::Status Finish(const DayFacts& facts) {
     lock_ = nullptr;
-    const versions::Version& version = *facts.start;
-    LogInfo("the day is done: %s of model %s is version %d, which has its data",
-            job_.release.alias, job_.table_prefix, version.number);
-    const bool is_own = IsLastTrainedData(facts.trained_days, facts.data);
+    const versions::Version& version = *facts.standing.start;
+    LogInfo("the day is done: %s of model %s is version %d, which has day %s",
+            job_.release.alias, job_.table_prefix, version.number,
+            input_.day.Label());
+    const bool is_own = facts.standing.is_last;
     ReportEnd(is_own ? version.run_id : 0, absl::OkStatus()).IgnoreError();
+    DayResult result = {.version = version.number, .is_promoted = true};
+    if (is_own) result.metrics = version.metrics;
+    return WriteResult(result);
+  }
+
+  absl::Status WriteResult(DayResult result) const {
     if (options_.json_file.empty()) return absl::OkStatus();
-    return Annotate(WriteDayResult(options_, version.number, version.metrics),
-                    "--json");
+    result.day = input_.day.Label();
+    return Annotate(WriteDayResult(options_, result), "--json");
   }
 
   // Tells the history, and returns `status`.
@@ -208,13 +271,14 @@ class DayRun {
   const versions::Registry& registry_;
   const WorkerOptions& options_;
   const JobFile& job_;
-  const DayInput input_;
+  const DayInput& input_;
   const std::atomic<bool>& stop_;
   WorkerEnd& end_;
   std::unique_ptr<DayLock> lock_;
   std::optional<Training> last_training_;  // until CheckMayTrainAgain
   int trainings_ = 0;
   int locked_steps_ = 0;
+  int lost_promotions_ = 0;
 };
 
 }  // namespace
@@ -224,10 +288,14 @@ absl::Status RunDay(const WorkerOptions& options, const std::atomic<bool>& stop,
   const JobFile& job = options.job;
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTrainer(options, stop));
   (void)Job::ReportStart(*cluster, job.job, RunNameOf(job));
-  PARAMO_ASSIGN_OR_RETURN(const DayInput input, IdentifyDay(job));
   const auto registry =
       versions::Registry::Open(job.release.store, job.table_prefix);
   PARAMO_RETURN_IF_ERROR(Annotate(registry.status(), "release.store"));
+  PARAMO_ASSIGN_OR_RETURN(const DayInput input, IdentifyDay(*registry, job));
+  if (!job.release.accepted_day.empty() && !input.is_accepted) {
+    LogWarning("--accept has no effect, because this day is %s",
+               input.day.Label());
+  }
   return DayRun(*cluster, *registry, options, input, stop, end).Run();
 }
 

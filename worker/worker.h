@@ -122,9 +122,20 @@ absl::Status RunReference(const WorkerOptions& options);
 
 // Follows a successful RunWorker on a cluster, and writes `options.json_file`.
 absl::Status WriteClusterResult(const WorkerOptions& options);
-// The same for a day, with the number and the metrics of the alias's version.
-absl::Status WriteDayResult(const WorkerOptions& options, uint64_t version,
-                            const std::map<std::string, double>& metrics);
+
+struct DayResult {
+  std::string day = {};
+  uint64_t version = 0;  // the alias's, or else the day's; 0 if it has none
+  bool is_promoted = false;
+  std::string refusal = {};
+  std::map<std::string, double> metrics = {};  // of this day only
+};
+// The same for a day.
+absl::Status WriteDayResult(const WorkerOptions& options, const DayResult& day);
+
+// Removes `json_file` if it has a worker's result, so that a run which fails
+// leaves none.
+void RemoveEarlierResult(const std::string& json_file);
 
 // Prints a line with the score of each example. `options.job` may be empty.
 // Errors: INVALID_ARGUMENT unless the model is logistic or deepfm; those of

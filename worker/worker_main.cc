@@ -13,6 +13,7 @@
 #include "common/config/config.h"
 #include "common/config/paths.h"
 #include "common/tls/flags.h"
+#include "common/versions/days.h"
 #include "worker/data/files/s3_location.h"
 #include "worker/data/stop_request.h"
 #include "worker/job/job_columns.h"
@@ -164,13 +165,42 @@ absl::Status CheckStrategyFlags(const WorkerOptions& options,
   return CheckCanWriteFile("--json", options.json_file);
 }
 
+struct DayFlags {
+  void AddTo(Config& config) {
+    config.Text("day", day, "the name of the day, instead of release.day")
+        .Unit("NAME")
+        .FlagOnly();
+    config
+        .Text("accept", accept,
+              "promote this day despite the gate or a rollback")
+        .Unit("DAY")
+        .FlagOnly();
+  }
+
+  absl::Status ApplyTo(ReleaseSettings& release) const {
+    if (day.empty() && accept.empty()) return absl::OkStatus();
+    if (!release.is_set()) {
+      return absl::InvalidArgumentError(
+          "--day and --accept need the section `release` in the job file");
+    }
+    release.accepted_day = accept;
+    if (day.empty()) return absl::OkStatus();
+    release.day = day;
+    return Annotate(versions::CheckDayName(day), "--day");
+  }
+
+  std::string day;
+  std::string accept;
+};
+
 // Reads the job file, if there is one, into `options`.
 absl::Status LoadJob(const std::string& file, const std::string& cache_dir,
-                     WorkerOptions& options) {
+                     const DayFlags& day, WorkerOptions& options) {
   if (!file.empty()) {
     PARAMO_ASSIGN_OR_RETURN(options.job, ReadJobFile(file));
   }
   options.job.cache_dir = cache_dir;
+  PARAMO_RETURN_IF_ERROR(day.ApplyTo(options.job.release));
   return CheckStrategyFlags(options, options.job);
 }
 
@@ -182,6 +212,7 @@ int Main(int argc, char** argv) {
   std::string device = "cpu";
   std::string cache_dir = options.job.cache_dir;
   absl::Duration lease = absl::FromChrono(options.job.lease);
+  DayFlags day;
   int threads = 0;
   int parent_fd = -1;
 
@@ -200,7 +231,7 @@ int Main(int argc, char** argv) {
             "(docs/train/gpu.md)")
       .Unit("DEVICE");
   config.Int("threads", threads, {0, Threads::kCountMax},
-             "threads that parse and compute, up to 64; 0 is all cores");
+             "to parse and compute, up to 64; 0 is all");
   config.Address("listen", options.network.listen,
                  "other workers connect here; automatic by default");
   config
@@ -212,8 +243,7 @@ int Main(int argc, char** argv) {
                 "without TLS, serve every local user and every host");
   config
       .Text("save-weights", options.weights_file,
-            "write the final weights to this .npz or .safetensors file, which "
-            "may be in s3://")
+            "write the weights as .npz or .safetensors, also to S3")
       .Unit("FILE");
   config
       .Switch("reference", options.reference,
@@ -224,6 +254,7 @@ int Main(int argc, char** argv) {
             "write the results of training; - is stdout")
       .Unit("FILE")
       .FlagOnly();
+  day.AddTo(config);
   AddPredictFlags(config, options);
   config.Text("cache-dir", cache_dir, "the directory for temporary data")
       .Unit("DIR");
@@ -264,16 +295,17 @@ int Main(int argc, char** argv) {
   });
   config.Preflight([&]() -> absl::Status {
     SetLog(LogLevel::kWarning, "worker");
-    PARAMO_RETURN_IF_ERROR(LoadJob(job_file, cache_dir, options));
+    PARAMO_RETURN_IF_ERROR(LoadJob(job_file, cache_dir, day, options));
     PARAMO_RETURN_IF_ERROR(PreflightWorker(options, job_file));
     WarnAboutSettings(options);
     return absl::OkStatus();
   });
   if (auto status = config.ParseMain(argc, argv)) return *status;
   const bool has_job = !options.reference && options.predict_file.empty();
+  RemoveEarlierResult(options.json_file);
   CatchStopSignals(has_job ? StopExit::kWithStatus1 : StopExit::kBySignal);
   std::set_new_handler(OutOfMemoryHandler(options));
-  if (const absl::Status valid = LoadJob(job_file, cache_dir, options);
+  if (const absl::Status valid = LoadJob(job_file, cache_dir, day, options);
       !valid.ok()) {
     std::fprintf(stderr, "paramo-worker: %s\n", ToString(valid).c_str());
     return kExitConfig;

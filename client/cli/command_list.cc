@@ -58,6 +58,7 @@ constexpr Command kCommands[] = {
     {"model", "rollback", "undo an alias's last promotion", RunModelRollback},
     {"model", "unalias", "remove an alias", RunModelUnalias},
     {"model", "prune", "delete old versions", RunModelPrune},
+    {"model", "retain", "set how many versions a store keeps", RunModelRetain},
     {"model", "copy-version", "copy a version to another store",
      RunModelCopyVersion},
     {"model", "branch", "create a new model from a version", RunModelBranch},

@@ -4,7 +4,7 @@ paramo_library(client/model COLD
     sharing.cc surroundings.cc version_store.cc versions.cc
     copy_version.cc manifest_writer.cc finite_check.cc saved_records.cc version_shapes.cc
     json_fields.cc old_layout.cc old_model.cc publish_checks.cc row_limits.cc
-    former_names.cc
+    former_names.cc version_days.cc
   DEPS paramo::client_snapshot
   PRIVATE_DEPS paramo::client_records paramo::common_hash paramo::common_versions
     paramo::common_codec paramo::common_text paramo::proto

@@ -128,7 +128,8 @@ RunRecord ParseRunRecord(const std::string& text) {
           .id = id_of("id"),
           .day = id_of("day"),
           .error = TextOf(Member(run, "error")),
-          .anew = TextOf(Member(run, "anew"))};
+          .anew = TextOf(Member(run, "anew")),
+          .is_partial = Member(run, "partial") == true};
 }
 
 std::string WithRunError(const std::string& run, const std::string& error) {
@@ -193,7 +194,11 @@ std::string ContinuedRun(const std::string& run, const ModelInfo& model,
   Json json = ParseObject(run);
   if (json.is_null()) return run;
   // The state of a version that was published during a run is not its result.
-  if (Member(json, "phase") == "unfinished") json.erase("id");
+  if (Member(json, "phase") == "unfinished") {
+    json.erase("id");
+    // Only paramo-worker stores no step.
+    if (!json.contains("step")) json["partial"] = true;
+  }
   for (const char* key : {"job", "job_step", "phase", "error", "anew"}) {
     json.erase(key);
   }

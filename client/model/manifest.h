@@ -44,6 +44,8 @@ struct RunRecord {
   std::string error;  // why it has failed
   // The model's name, if the model began anew in a run that was to resume it.
   std::string anew;
+  // The model was loaded from a version of a job that had not finished.
+  bool is_partial = false;
 };
 RunRecord ParseRunRecord(const std::string& text);
 // Returns the record "run" of a run that has failed with `error`.

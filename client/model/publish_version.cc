@@ -2,6 +2,7 @@
 // holds the whole model at one step, with finite values, and adds it to the
 // registry.
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "absl/strings/match.h"
@@ -73,6 +74,22 @@ absl::Status CheckPaused(const v1::Manifest& snapshot,
     return absl::AbortedError("the workers did not finish a step in time");
   }
   return absl::OkStatus();
+}
+
+std::string ValueOfRecord(const SavedModel& saved, const std::string& name) {
+  const auto found = saved.records.find(name);
+  return found == saved.records.end() ? "" : found->second.value;
+}
+
+// A PyTorch run without a label has no end that anyone waits for.
+bool HasUnfinishedRun(const SavedModel& saved) {
+  const RunRecord run = ParseRunRecord(ValueOfRecord(saved, "run"));
+  if (saved.model.manifest.worker_job.empty()) {
+    const std::vector<ModelRun>& runs = saved.model.info.runs;
+    return !runs.empty() && runs.back().name == run.label &&
+           !runs.back().finished;
+  }
+  return run.phase == "unfinished" || run.is_partial;
 }
 
 // Takes one snapshot. ABORTED means that another attempt may succeed.
@@ -210,6 +227,8 @@ class PublishAttempt {
                             CheckSavedValues(saved, options_.allow_non_finite));
     warnings_.insert(warnings_.end(), unchecked.begin(), unchecked.end());
     AddRunMetrics(saved);
+    AddDays(saved);
+    AddGateFacts(saved);
     version_.shapes_hash = HashShapes(saved.model.info);
     version_.run = saved.model.info.run;
     version_.snapshot_id = snapshot->id();
@@ -270,6 +289,32 @@ class PublishAttempt {
     } else {
       warnings_.push_back(absl::StrCat(
           "the version lacks the held-out figures: ", valid.message()));
+    }
+  }
+
+  void AddDays(const SavedModel& saved) {
+    const versions::DayList list =
+        versions::ParseDayList(ValueOfRecord(saved, versions::kDaysRecord));
+    version_.day_count = list.days.size();
+    version_.generation = list.generation;
+    const size_t last = std::min(list.days.size(), versions::kLastDaysMax);
+    version_.last_days.assign(list.days.end() - static_cast<ptrdiff_t>(last),
+                              list.days.end());
+    std::erase_if(version_.last_days,
+                  [](const versions::Day& day) { return !day.has_digest; });
+  }
+
+  void AddGateFacts(const SavedModel& saved) {
+    versions::GateFacts& facts = version_.gate;
+    if (version_.run_id != 0) {
+      facts = versions::DecodeGateFacts(
+          ValueOfRecord(saved, versions::kGateRecord));
+    }
+    facts.is_unfinished = !options_.continuous && HasUnfinishedRun(saved);
+    if (const auto& loss = options_.loss;
+        loss && std::isfinite(loss->first) && std::isfinite(loss->last)) {
+      facts.training_loss = {loss->first, loss->last,
+                             static_cast<double>(loss->steps)};
     }
   }
 

@@ -25,6 +25,7 @@ constexpr size_t kStepsOffset = 2 * kBytesPerFloat;
 // Selects what a publish checks or copies into the registry.
 bool IsInspected(const std::string& record) {
   return record == "manifest" || record == "run" || record == "runs" ||
+         record == versions::kDaysRecord || record == versions::kGateRecord ||
          record == "replica/model" || record.starts_with("value/");
 }
 

@@ -4,6 +4,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
+#include "client/model/version_days.h"
 #include "client/model/version_operations.h"
 #include "client/model/version_shapes.h"
 #include "common/base/fault_point.h"
@@ -90,12 +91,46 @@ absl::StatusOr<AliasChange> MoveAlias(
   return done;
 }
 
+// Returns the gate's notice.
+absl::StatusOr<std::string> CheckPromotion(const Registry& registry,
+                                           const VersionList& list,
+                                           const std::string& name,
+                                           const versions::Version& version,
+                                           const AliasOptions& options) {
+  const absl::StatusOr<versions::Version> present = list.Find(options.alias);
+  if (options.from && *options.from != (present.ok() ? present->number : 0)) {
+    return absl::AbortedError(options.alias + " has moved meanwhile");
+  }
+  if (!options.change_days) {
+    PARAMO_RETURN_IF_ERROR(
+        model::CheckKeepsDays(registry, list, name, options.alias, version));
+  }
+  if (options.force) return "";
+  const auto verdict = versions::JudgeVersion(list, options.alias, version);
+  if (verdict.refusal.empty()) return verdict.notice;
+  return absl::FailedPreconditionError(
+      verdict.refusal +
+      "; to promote it anyway, use `paramo model promote` with --force, or "
+      "force=True in Python");
+}
+
+std::vector<std::string> LabelsOfDays(const versions::Days& days) {
+  std::vector<std::string> labels;
+  labels.reserve(days.size());
+  for (const versions::Day& day : days) labels.push_back(day.Label());
+  return labels;
+}
+
+enum class Pruning { kOnce, kFromNowOn };
+
 absl::StatusOr<std::vector<uint64_t>> PruneRegistry(const Registry& registry,
-                                                    uint32_t keep) {
+                                                    uint32_t keep,
+                                                    Pruning pruning) {
   std::vector<versions::Version> expired;
   const auto expire = [&](VersionList& list) {
-    list.keep = keep;
+    const uint32_t retention = std::exchange(list.keep, keep);
     expired = list.Expire();
+    if (pruning == Pruning::kOnce) list.keep = retention;
     return absl::OkStatus();
   };
   PARAMO_RETURN_IF_ERROR(registry.Update(expire).status());
@@ -118,6 +153,8 @@ VersionInfo model::DescribeVersion(const Registry& registry,
   info.created_unix_ms = version.created_unix_ms;
   info.step = version.step;
   info.run = version.run;
+  info.days = LabelsOfDays(version.last_days);
+  info.day_count = version.day_count;
   info.rows = version.rows;
   info.bytes = version.bytes;
   info.new_bytes = version.new_bytes;
@@ -176,6 +213,19 @@ Result<VersionInfo> ModelVersions::Get(const std::string& version) const {
   return WithRegistry<VersionInfo>("versions", get);
 }
 
+Result<std::vector<std::string>> ModelVersions::ListDays(
+    const std::string& version) const {
+  const auto list_days =
+      [&](const Registry& registry,
+          const VersionList& list) -> absl::StatusOr<std::vector<std::string>> {
+    PARAMO_ASSIGN_OR_RETURN(const auto found, Find(registry, list, version));
+    PARAMO_ASSIGN_OR_RETURN(const versions::DayList own,
+                            model::ReadVersionDays(registry, found, model_));
+    return LabelsOfDays(own.days);
+  };
+  return WithRegistry<std::vector<std::string>>("versions", list_days);
+}
+
 Result<std::vector<AliasChange>> ModelVersions::History() const {
   return WithRegistry<std::vector<AliasChange>>(
       "versions",
@@ -191,18 +241,22 @@ Result<std::vector<AliasChange>> ModelVersions::History() const {
 
 Result<AliasChange> ModelVersions::Promote(const std::string& version,
                                            const AliasOptions& options) const {
-  const auto change = [&](VersionList& list, AliasMove& move) -> absl::Status {
-    const absl::StatusOr<versions::Version> found = list.Find(version);
-    if (found.ok() && !options.force) {
-      PARAMO_RETURN_IF_ERROR(versions::CheckGate(list, options.alias, *found));
-    }
-    return list.Promote(version, move);
-  };
   const auto promote = [&](const Registry& registry, const VersionList&) {
-    return MoveAlias(
+    std::string notice;
+    const auto change = [&](VersionList& list,
+                            AliasMove& move) -> absl::Status {
+      if (const auto found = list.Find(version); found.ok()) {
+        PARAMO_ASSIGN_OR_RETURN(
+            notice, CheckPromotion(registry, list, model_, *found, options));
+      }
+      return list.Promote(version, move);
+    };
+    absl::StatusOr<AliasChange> done = MoveAlias(
         registry, model_, options,
         [&](const VersionList& recent) { return recent.MayLack(version); },
         change);
+    if (done.ok()) done->notice = std::move(notice);
+    return done;
   };
   return WithRegistry<AliasChange>("promote", promote);
 }
@@ -213,11 +267,12 @@ Result<AliasChange> ModelVersions::Rollback(const AliasOptions& options) const {
     const auto needs_all = [&](const VersionList& recent) {
       const auto alias = recent.aliases.find(options.alias);
       return recent.archived_rollbacks > 0 && alias != recent.aliases.end() &&
-             alias->second.size() <= 2;
+             (alias->second.size() <= 2 || options.to != 0);
     };
-    return MoveAlias(
-        registry, model_, options, needs_all,
-        [](auto& list, auto& move) { return list.RollBack(move); });
+    return MoveAlias(registry, model_, options, needs_all,
+                     [&](auto& list, auto& move) {
+                       return list.RollBack(move, options.to);
+                     });
   };
   return WithRegistry<AliasChange>("rollback", roll_back);
 }
@@ -248,7 +303,14 @@ Result<VersionInfo> ModelVersions::Copy(
 Result<std::vector<uint64_t>> ModelVersions::Prune(uint32_t keep) const {
   return WithRegistry<std::vector<uint64_t>>(
       "prune", [keep](const Registry& registry, const VersionList&) {
-        return PruneRegistry(registry, keep);
+        return PruneRegistry(registry, keep, Pruning::kOnce);
+      });
+}
+
+Result<std::vector<uint64_t>> ModelVersions::Retain(uint32_t keep) const {
+  return WithRegistry<std::vector<uint64_t>>(
+      "retain", [keep](const Registry& registry, const VersionList&) {
+        return PruneRegistry(registry, keep, Pruning::kFromNowOn);
       });
 }
 

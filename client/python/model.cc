@@ -108,7 +108,9 @@ VersionInfo PublishNamedModel(ClusterHandle& handle, const std::string& name,
                               const std::string& notes,
                               std::optional<uint32_t> keep, bool make_default,
                               const std::vector<std::string>& allow_non_finite,
-                              bool force, const pybind11::object& before_cut) {
+                              bool force, bool continuous,
+                              std::optional<ReportedLoss> loss,
+                              const pybind11::object& before_cut) {
   bool is_cut = before_cut.is_none();
   const auto go_on = [&](const SnapshotProgress& now) {
     if (is_cut) return !SignalRaised();
@@ -129,7 +131,9 @@ VersionInfo PublishNamedModel(ClusterHandle& handle, const std::string& name,
                          .progress = go_on,
                          .make_default = make_default,
                          .allow_non_finite = allow_non_finite,
-                         .force = force});
+                         .force = force,
+                         .continuous = continuous,
+                         .loss = loss});
   });
 }
 
@@ -170,28 +174,33 @@ auto AwaitedMethod(Result<T> (ModelVersions::*method)(Args...) const) {
 void BindVersions(pybind11::module_& module) {
   pybind11::class_<VersionInfo>(module, "VersionInfo")
       .def("fields", [](const VersionInfo& x) {
-        return pybind11::make_tuple(x.number, x.step, x.created_unix_ms / 1e3,
-                                    x.metrics, x.notes, x.aliases, x.rows,
-                                    x.bytes, x.new_bytes, x.snapshot,
-                                    x.snapshot_url, x.run, x.warnings);
+        return pybind11::make_tuple(
+            x.number, x.step, x.created_unix_ms / 1e3, x.metrics, x.notes,
+            x.aliases, x.rows, x.bytes, x.new_bytes, x.snapshot, x.snapshot_url,
+            x.run, x.days, x.day_count, x.warnings);
       });
   pybind11::class_<AliasChange>(module, "AliasChange")
       .def("fields", [](const AliasChange& x) {
         return pybind11::make_tuple(x.alias, x.action, x.previous, x.version,
-                                    x.unix_ms / 1e3, x.notes, x.warnings);
+                                    x.unix_ms / 1e3, x.notes, x.warnings,
+                                    x.notice);
       });
   pybind11::class_<AliasOptions>(module, "AliasOptions")
-      .def(pybind11::init<std::string, std::string, bool>());
+      .def(pybind11::init<std::string, std::string, bool, bool, uint64_t>());
+  pybind11::class_<ReportedLoss>(module, "ReportedLoss")
+      .def(pybind11::init<double, double, uint64_t>());
   pybind11::class_<ModelVersions>(module, "ModelVersions")
       .def(pybind11::init<std::string, std::string>())
       .def("all", AwaitedMethod(&ModelVersions::List))
       .def("get", AwaitedMethod(&ModelVersions::Get))
+      .def("days", AwaitedMethod(&ModelVersions::ListDays))
       .def("history", AwaitedMethod(&ModelVersions::History))
       .def("promote", AwaitedMethod(&ModelVersions::Promote))
       .def("rollback", AwaitedMethod(&ModelVersions::Rollback))
       .def("unalias", AwaitedMethod(&ModelVersions::Unalias))
       .def("copy", CopyStoredVersion)
-      .def("prune", AwaitedMethod(&ModelVersions::Prune));
+      .def("prune", AwaitedMethod(&ModelVersions::Prune))
+      .def("retain", AwaitedMethod(&ModelVersions::Retain));
   module.def("find_version_store", FindStoreOfVersions);
   module.def("publish_model", PublishNamedModel);
   module.def("load_version", LoadNamedVersion);

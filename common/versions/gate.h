@@ -4,7 +4,6 @@
 
 #include <string>
 
-#include "absl/status/status.h"
 #include "common/versions/version_list.h"
 
 namespace paramo::versions {
@@ -16,12 +15,27 @@ inline constexpr char kTrainMeanLabel[] = "train_mean_label";
 inline constexpr char kTrainLabelDeviation[] = "train_label_deviation";
 // The standard error of the final held-out loss minus the starting one.
 inline constexpr char kLossChangeError[] = "loss_change_error";
+// The version's loss on the reference rows, that of the alias's version, and
+// the standard error of their difference. A regression's loss is its RMSE.
+inline constexpr char kReferenceLoss[] = "reference_loss";
+inline constexpr char kReferenceAliasLoss[] = "reference_alias_loss";
+inline constexpr char kReferenceChangeError[] = "reference_change_error";
+inline constexpr char kReferenceAuc[] = "reference_auc";
+inline constexpr char kReferenceExamples[] = "reference_examples";
+inline constexpr char kReferenceMeanScore[] = "reference_mean_score";
+inline constexpr char kReferenceMeanLabel[] = "reference_mean_label";
 
-// Judges `version` by its metrics, and by those of the versions that `alias`
-// has had. A version to which the alias could roll back always passes, and so
-// does one without these metrics. `list` may be the recent list.
-// Errors: FAILED_PRECONDITION, with the figures and the way to force it
-absl::Status CheckGate(const VersionList& list, const std::string& alias,
-                       const Version& version);
+struct GateVerdict {
+  // "version 3 is not promoted to production, because ...", or empty.
+  std::string refusal = {};
+  // Says that no check applied, or is empty.
+  std::string notice = {};
+};
+
+// Judges `version` by its figures, and by those of the versions that `alias`
+// has had. A version to which the alias could roll back always passes. `list`
+// may be the recent list.
+GateVerdict JudgeVersion(const VersionList& list, const std::string& alias,
+                         const Version& version);
 
 }  // namespace paramo::versions

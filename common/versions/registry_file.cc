@@ -1,6 +1,7 @@
 #include "common/versions/registry_file.h"
 
 #include <algorithm>
+#include <array>
 #include <nlohmann/json.hpp>
 #include <utility>
 
@@ -65,7 +66,72 @@ auto ReaderOf(const Json& json) {
   return [&json](const char* key, auto& field) { json.at(key).get_to(field); };
 }
 
-// Throws Json::exception.
+Json JsonOfDays(const Days& days) {
+  Json json = Json::array();
+  for (const Day& day : days) json.push_back(Json::array({day.name, day.rows}));
+  return json;
+}
+
+Json JsonOfGate(const GateFacts& facts) {
+  Json json = Json::object();
+  if (facts.is_unfinished) json["unfinished"] = true;
+  if (facts.held_out_examples > 0) {
+    json["held_out_examples"] = facts.held_out_examples;
+  }
+  for (const auto& [name, x] : facts.columns) {
+    json["columns"][name] = {x.filled, x.numbers, x.mean, x.deviation};
+  }
+  if (!facts.bounds.empty()) json["bounds"] = facts.bounds;
+  if (const auto& loss = facts.training_loss) {
+    json["training_loss"] = {loss->first, loss->last, loss->steps};
+  }
+  return json;
+}
+
+void AddDaysAndGate(const Version& version, Json& item) {
+  if (version.day_count > 0) {
+    item["last_days"] = JsonOfDays(version.last_days);
+    item["day_count"] = version.day_count;
+    item["generation"] = version.generation;
+  }
+  if (Json gate = JsonOfGate(version.gate); !gate.empty()) {
+    item["gate"] = std::move(gate);
+  }
+}
+
+// This and the next functions throw Json::exception.
+Days DaysOfJson(const Json& json) {
+  Days days;
+  for (const Json& day : json) {
+    days.push_back({day.at(0).get<std::string>(), day.at(1).get<uint64_t>()});
+  }
+  return days;
+}
+
+GateFacts GateOfJson(const Json& json) {
+  using Figures = std::array<double, 4>;
+  GateFacts facts;
+  facts.is_unfinished = json.value("unfinished", false);
+  facts.held_out_examples = json.value("held_out_examples", 0.0);
+  for (const auto& [name, x] :
+       json.value("columns", std::map<std::string, Figures>())) {
+    facts.columns[name] = {x[0], x[1], x[2], x[3]};
+  }
+  facts.bounds = json.value("bounds", facts.bounds);
+  if (json.contains("training_loss")) {
+    const auto loss = json.at("training_loss").get<std::array<double, 3>>();
+    facts.training_loss = {loss[0], loss[1], loss[2]};
+  }
+  return facts;
+}
+
+void ReadDaysAndGate(const Json& item, Version& version) {
+  version.last_days = DaysOfJson(item.value("last_days", Json::array()));
+  version.day_count = item.value("day_count", version.day_count);
+  version.generation = item.value("generation", version.generation);
+  version.gate = GateOfJson(item.value("gate", Json::object()));
+}
+
 RegistryFile FromJson(const Json& json) {
   RegistryFile file;
   VisitFile(file, ReaderOf(json));
@@ -79,7 +145,16 @@ RegistryFile FromJson(const Json& json) {
     }
     if (item.contains("run_id")) item.at("run_id").get_to(version.run_id);
     if (item.contains("day")) item.at("day").get_to(version.day);
+    ReadDaysAndGate(item, version);
     file.list.versions[version.number] = version;
+  }
+  for (const auto& [alias, groups] :
+       json.value("rolled_back", std::map<std::string, Json>())) {
+    for (const Json& group : groups) {
+      Days days = DaysOfJson(group);
+      if (days.empty()) continue;
+      file.list.rolled_back[alias].push_back(std::move(days));
+    }
   }
   for (const Json& item : json.at("history")) {
     VisitMove(file.list.history.emplace_back(), ReaderOf(item));
@@ -131,6 +206,12 @@ std::string EncodeRegistryFile(const RegistryFile& file) {
     if (version.shapes_hash) item["shapes_hash"] = *version.shapes_hash;
     if (version.run_id != 0) item["run_id"] = version.run_id;
     if (version.day != 0) item["day"] = version.day;
+    AddDaysAndGate(version, item);
+  }
+  for (const auto& [alias, groups] : file.list.rolled_back) {
+    for (const Days& group : groups) {
+      json["rolled_back"][alias].push_back(JsonOfDays(group));
+    }
   }
   for (const AliasMove& move : file.list.history) {
     VisitMove(move, WriterOf(json["history"].emplace_back()));
@@ -160,6 +241,18 @@ absl::StatusOr<RegistryFile> DecodeRegistryFile(absl::string_view bytes) {
     return absl::DataLossError("the registry is inconsistent");
   } catch (const Json::exception&) {
     return absl::DataLossError("the registry is malformed");
+  }
+}
+
+std::string EncodeGateFacts(const GateFacts& facts) {
+  return JsonOfGate(facts).dump(-1, ' ', false, Json::error_handler_t::replace);
+}
+
+GateFacts DecodeGateFacts(absl::string_view json) {
+  try {
+    return GateOfJson(Json::parse(json.begin(), json.end()));
+  } catch (const Json::exception&) {
+    return {};
   }
 }
 

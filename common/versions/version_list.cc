@@ -39,6 +39,22 @@ void AppendToHistory(const T& item, std::vector<T>& history) {
   history.push_back(item);
 }
 
+// Call it before `move` is in the history.
+void NoteDays(const AliasMove& move, VersionList& list) {
+  const auto last =
+      std::ranges::find_last(list.history, move.alias, &AliasMove::alias);
+  const bool follows_rollback =
+      !last.empty() && last.front().action == "rollback";
+  const AliasStep step = move.action != "rollback" ? AliasStep::kPromotion
+                         : follows_rollback        ? AliasStep::kFurtherRollback
+                                                   : AliasStep::kRollback;
+  RolledBackDays& groups = list.rolled_back[move.alias];
+  NoteAliasStep(step,
+                move.from == 0 ? Days() : list.versions.at(move.from).last_days,
+                list.versions.at(move.to).last_days, groups);
+  if (groups.empty()) list.rolled_back.erase(move.alias);
+}
+
 }  // namespace
 
 absl::Status CheckAlias(absl::string_view alias) {
@@ -138,23 +154,32 @@ absl::Status VersionList::Promote(absl::string_view reference,
   move.to = version.number;
   if (move.from == move.to) return absl::OkStatus();
   AppendToHistory(move.to, stack);
+  NoteDays(move, *this);
   AppendToHistory(move, history);
   return absl::OkStatus();
 }
 
-absl::Status VersionList::RollBack(AliasMove& move) {
+absl::Status VersionList::RollBack(AliasMove& move, uint64_t to) {
   PARAMO_RETURN_IF_ERROR(CheckMove(move));
   if (!aliases.contains(move.alias)) return NoSuchAlias(*this, move.alias);
   std::vector<uint64_t>& stack = aliases.at(move.alias);
-  if (stack.size() < 2) {
+  if (to == 0 && stack.size() < 2) {
     return absl::FailedPreconditionError(absl::StrCat(
         "alias ", move.alias, " has no version to return to from version ",
         stack.back(), "; promote the version that you want"));
   }
+  if (to != 0 && !std::ranges::contains(stack, to)) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "alias ", move.alias, " cannot return to version ", to,
+        ", which is not among its earlier versions; promote that version"));
+  }
   move.action = "rollback";
   move.from = stack.back();
-  stack.pop_back();
+  if (to == 0) stack.pop_back();
+  while (to != 0 && stack.back() != to) stack.pop_back();
   move.to = stack.back();
+  if (move.from == to) return absl::OkStatus();
+  NoteDays(move, *this);
   AppendToHistory(move, history);
   return absl::OkStatus();
 }

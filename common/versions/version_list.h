@@ -10,6 +10,8 @@
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
+#include "common/versions/days.h"
+#include "common/versions/gate_facts.h"
 
 namespace paramo::versions {
 
@@ -39,6 +41,11 @@ struct Version {
   // is also 0 if the job file had no section `release`.
   uint64_t run_id = 0;
   uint64_t day = 0;
+  // Of the model's DayList. `last_days` omits those without a digest.
+  Days last_days = {};
+  uint64_t day_count = 0;
+  uint64_t generation = 1;
+  GateFacts gate = {};
 };
 
 struct AliasMove {
@@ -68,6 +75,8 @@ struct VersionList {
   // An alias points to its last version. Rollbacks return to the earlier ones.
   std::map<std::string, std::vector<uint64_t>> aliases;
   std::vector<AliasMove> history;  // oldest first
+  // By alias. They outlast the alias and the versions that had them.
+  std::map<std::string, RolledBackDays> rolled_back;
   // What a list of the recent entries lacks (archive.h), besides history.
   uint64_t archived_versions = 0;
   uint64_t archived_rollbacks = 0;  // earlier versions of aliases
@@ -87,12 +96,13 @@ struct VersionList {
   absl::StatusOr<uint64_t> Add(Version version);
 
   // These complete `move`, whose alias, time and notes the caller sets, and add
-  // it to the history. Promoting an alias's own version changes nothing.
+  // it to the history. Promoting an alias's own version changes nothing. A
+  // rollback undoes one promotion, or all since that of version `to`.
   // Errors: those of CheckAlias, CheckAnnotations and Find
   //         RESOURCE_EXHAUSTED   kAliasesMax
   //         FAILED_PRECONDITION  there is no version to roll back to
   absl::Status Promote(absl::string_view reference, AliasMove& move);
-  absl::Status RollBack(AliasMove& move);
+  absl::Status RollBack(AliasMove& move, uint64_t to = 0);
   absl::Status RemoveAlias(AliasMove& move);
 
   // Removes and returns all versions except the newest `keep`, those of the

@@ -1,4 +1,5 @@
-// The input is a registry file of versions, or the JSON inside one.
+// The input is a registry file of versions, the JSON inside one, or a record
+// that a version copies from its model.
 #include <string>
 
 #include "common/versions/registry_file.h"
@@ -24,6 +25,14 @@ void CheckFile(const std::string& bytes) {
   PARAMO_CHECK(DecodeRegistryFile(EncodeRegistryFile(*file)).ok());
 }
 
+void CheckRecords(const std::string& bytes) {
+  const DayList list = ParseDayList(bytes);
+  const DayList again = ParseDayList(FormatDayList(list));
+  PARAMO_CHECK(again.days == list.days && again.generation == list.generation);
+  const std::string facts = EncodeGateFacts(DecodeGateFacts(bytes));
+  PARAMO_CHECK(EncodeGateFacts(DecodeGateFacts(facts)) == facts);
+}
+
 }  // namespace
 }  // namespace paramo::versions
 
@@ -31,5 +40,6 @@ PARAMO_FUZZ_TARGET(registry, const uint8_t* data, size_t size) {
   const std::string input(paramo::fuzz::Input(data, size).Rest());
   paramo::versions::CheckFile(input);
   paramo::versions::CheckFile(paramo::versions::SealRegistryJson(input));
+  paramo::versions::CheckRecords(input);
   return 0;
 }

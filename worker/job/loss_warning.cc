@@ -80,9 +80,17 @@ absl::Status CheckBetterThanConstant(const JobFile& job, const Sync& sync,
       "%.4g)",
       NameOfLoss(job), ShownLoss(job, held_out.loss),
       ShownLoss(job, held_out.constant_loss));
+  // A sudden change of the labels can leave a sound model behind for a day.
+  const bool may_accept = job.release.is_set() && std::isfinite(held_out.loss);
+  if (has_failed && may_accept && !job.release.accepted_day.empty()) {
+    LogWarning("%s, but the day is accepted", problem);
+    return absl::OkStatus();
+  }
   if (has_failed) {
-    return absl::OutOfRangeError(
-        absl::StrCat(problem, "; ", AdviseOnUselessModel(job, sync)));
+    return absl::OutOfRangeError(absl::StrCat(
+        problem, "; ", AdviseOnUselessModel(job, sync),
+        may_accept ? ". If the day is right, repeat it with --accept DAY"
+                   : ""));
   }
   LogWarning(
       "%s, but not than the mean label of its training data. If the training "

@@ -1,19 +1,40 @@
-// Tells the data of one day from that of another, without parsing it.
+// Reads all rows of a day, to tell the day from others and to describe its
+// columns to the gate.
 #pragma once
 
 #include <cstdint>
+#include <map>
+#include <set>
+#include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "worker/data/files/byte_source.h"
+#include "common/versions/gate_facts.h"
+#include "worker/data/files/example_files.h"
+#include "worker/job/job_file.h"
 
 namespace paramo {
 
-// Returns a hash of the files' sizes, and of 32 evenly spaced samples of their
-// bytes. Names and dates do not count, because a day may replace the file of
-// the day before, and each worker may have its own copy.
-// Errors: INVALID_ARGUMENT for a pipe; those of ByteSource
-// Cost:   32 reads of at most 128 KiB
-absl::StatusOr<uint64_t> IdentifyDayData(const std::vector<DataFile>& files);
+using ColumnSets = std::set<std::set<std::string>>;
+
+struct DayData {
+  // Of the labels, weights, ids and features. It does not depend on the order
+  // of the rows, on their files, or on how those are encoded.
+  uint64_t digest = 0;
+  // Also those that the rows had before the model gained columns.
+  std::set<uint64_t> digests;
+  std::vector<uint64_t> files;  // as in TrainingSummary, ascending
+  std::map<std::string, versions::ColumnFigures> columns;
+};
+
+// `earlier` has the columns of the model's versions.
+// Errors: INVALID_ARGUMENT for a pipe; those of ExpandColumnPatterns,
+//         FindTrainingFiles, DivideIntoBlocks and ReadBlock
+// Cost:   parses all files once, and keeps no row
+absl::StatusOr<DayData> ReadDayData(JobFile job, const ColumnSets& earlier);
+
+// The same for test files. Returns only the digest.
+absl::StatusOr<uint64_t> DigestTestData(JobFile job, const ColumnSets& earlier,
+                                        const std::string& pattern);
 
 }  // namespace paramo

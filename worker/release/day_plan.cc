@@ -3,14 +3,10 @@
 #include <algorithm>
 #include <utility>
 
-#include "absl/strings/str_cat.h"
-#include "client/model/saved_model.h"
 #include "client/model/version_store.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
-#include "common/hash/hash128.h"
 #include "paramo/model.h"
-#include "worker/release/day_data.h"
 #include "worker/step/client_status.h"
 #include "worker/step/stored/stored_summary.h"
 #include "worker/step/stored/worker_manifest.h"
@@ -18,43 +14,16 @@
 namespace paramo {
 namespace {
 
-// These bits of a day hash its starting version, and the others its input.
-constexpr uint64_t kDayStartBits = (uint64_t{1} << 24) - 1;
-
-uint64_t HashDay(DayInput input, uint64_t start_snapshot) {
-  const uint64_t own = Mix64(Mix64(input.data) + input.settings);
-  return (own & ~kDayStartBits) | (Mix64(start_snapshot) & kDayStartBits) | 1;
-}
-
-bool WasPromoted(const versions::VersionList& list, const std::string& alias,
-                 uint64_t number) {
-  return std::ranges::any_of(list.history, [&](const auto& move) {
-    return move.alias == alias && move.to == number;
-  });
-}
-
 absl::Status AddStoreFacts(const versions::Registry& registry,
-                           const JobFile& job, DayInput input,
+                           const JobFile& job, const DayInput& input,
                            DayFacts& facts) {
-  PARAMO_ASSIGN_OR_RETURN(facts.list, registry.Fetch());
-  if (facts.list.aliases.contains(job.release.alias)) {
-    PARAMO_ASSIGN_OR_RETURN(facts.start, facts.list.Find(job.release.alias));
-    PARAMO_ASSIGN_OR_RETURN(
-        model::SavedModel saved,
-        model::ReadSavedVersion(registry, *facts.start, job.table_prefix));
-    PARAMO_RETURN_IF_ERROR(
-        CheckIsWorkerManifest(job, saved.records["manifest"].value));
-    facts.trained_days = std::move(saved.records[kTrainedDaysRecord].value);
-  }
-  const uint64_t start = facts.start ? facts.start->snapshot_id : 0;
-  facts.data = input.data;
-  facts.day = HashDay(input, start);
-  for (const auto& [number, version] : facts.list.versions) {
+  PARAMO_ASSIGN_OR_RETURN(facts.standing,
+                          FetchDayStanding(registry, job, input));
+  const auto& start = facts.standing.start;
+  const uint64_t own = Mix64(Mix64(input.day.rows) + input.settings);
+  facts.day = Mix64(own + (start ? start->snapshot_id : 0)) | 1;
+  for (const auto& [number, version] : facts.standing.list.versions) {
     if (version.day == facts.day) facts.result = version;
-    if ((version.day & ~kDayStartBits) == (facts.day & ~kDayStartBits) &&
-        WasPromoted(facts.list, job.release.alias, number)) {
-      facts.promoted = version;
-    }
   }
   return absl::OkStatus();
 }
@@ -91,23 +60,10 @@ absl::Status AddJobFacts(Cluster& cluster, const JobFile& job,
 
 }  // namespace
 
-absl::StatusOr<DayInput> IdentifyDay(const JobFile& job) {
-  DayInput input;
-  PARAMO_ASSIGN_OR_RETURN(const auto files,
-                          FindTrainingFiles(job.data_file, job.test_file));
-  PARAMO_ASSIGN_OR_RETURN(input.data, IdentifyDayData(files));
-  input.settings = HashBytes64(job.text.data(), job.text.size());
-  if (!job.test_file.empty()) {
-    PARAMO_ASSIGN_OR_RETURN(const auto tests, FindDataFiles(job.test_file));
-    PARAMO_ASSIGN_OR_RETURN(const uint64_t test, IdentifyDayData(tests));
-    input.settings += Mix64(test);
-  }
-  return input;
-}
-
 absl::StatusOr<DayFacts> FetchDayFacts(Cluster& cluster,
                                        const versions::Registry& registry,
-                                       const JobFile& job, DayInput input) {
+                                       const JobFile& job,
+                                       const DayInput& input) {
   DayFacts facts;
   PARAMO_RETURN_IF_ERROR(AddStoreFacts(registry, job, input, facts));
   // A run finishes before its job does, and its job exists before the run
@@ -123,9 +79,8 @@ absl::StatusOr<DayFacts> FetchDayFacts(Cluster& cluster,
 }
 
 DayStep ChooseDayStep(const DayFacts& facts) {
-  if (HasTrainedData(facts.trained_days, facts.data)) return DayStep::kNone;
-  // The scheduler's repeat of a day must not undo an operator's rollback.
-  if (facts.promoted) return DayStep::kRefuse;
+  if (facts.standing.is_done) return DayStep::kNone;
+  if (!facts.standing.refusal.empty()) return DayStep::kRefuse;
   if (facts.result) return DayStep::kPromote;
   if (facts.open.day != facts.day) return DayStep::kBegin;
   if (facts.has_begun_training() && facts.run.phase == "finished") {

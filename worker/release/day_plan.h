@@ -13,29 +13,16 @@
 #include "paramo/cluster.h"
 #include "paramo/job.h"
 #include "worker/job/job_file.h"
+#include "worker/release/day_standing.h"
 #include "worker/step/stored/run_record.h"
 
 namespace paramo {
 
-// What a worker brings to its day.
-struct DayInput {
-  uint64_t data = 0;      // a hash of the training files
-  uint64_t settings = 0;  // a hash of the job file and the test files
-};
-
-// Errors: those of FindDataFiles and IdentifyDayData
-absl::StatusOr<DayInput> IdentifyDay(const JobFile& job);
-
 struct DayFacts {
   // Of the store.
-  versions::VersionList list;
-  std::optional<versions::Version> start;  // the alias's version
-  std::string trained_days;                // the record of `start`
-  uint64_t data = 0;
+  DayStanding standing;
   uint64_t day = 0;                         // as in RunIdentity
   std::optional<versions::Version> result;  // the version of this day
-  // A version of the same input, from any start, that the alias has had.
-  std::optional<versions::Version> promoted;
 
   // Of the cluster.
   OpenDay open;
@@ -53,7 +40,8 @@ struct DayFacts {
 //         alias's version; those of the store and the cluster
 absl::StatusOr<DayFacts> FetchDayFacts(Cluster& cluster,
                                        const versions::Registry& registry,
-                                       const JobFile& job, DayInput input);
+                                       const JobFile& job,
+                                       const DayInput& input);
 
 enum class DayStep { kBegin, kTrain, kPublish, kPromote, kRefuse, kNone };
 

@@ -1,5 +1,6 @@
 #include "worker/release/day_start.h"
 
+#include <algorithm>
 #include <string>
 
 #include "absl/strings/str_cat.h"
@@ -17,9 +18,18 @@
 namespace paramo {
 namespace {
 
-// Whether all that the model has learned is a first day that was not published.
+// Whether the store has only first days that were refused or not yet promoted.
+bool HasOnlyUnpromotedDays(const versions::VersionList& list) {
+  return !list.versions.empty() && list.history.empty() &&
+         std::ranges::all_of(list.versions, [](const auto& entry) {
+           return entry.second.day != 0 && entry.second.day_count == 1;
+         });
+}
+
+// Whether all that the model has learned is a first day that was not promoted.
 bool HasOnlyFirstDay(const DayFacts& facts) {
-  return facts.open.day != 0 && facts.open.start == 0 && !facts.is_published;
+  return facts.open.day != 0 && facts.open.start == 0 &&
+         (!facts.is_published || HasOnlyUnpromotedDays(facts.standing.list));
 }
 
 // A misspelt store or alias must not replace a trained model by one of a day.
@@ -27,7 +37,8 @@ absl::Status CheckIsFirstDay(Cluster& cluster, const JobFile& job,
                              const DayFacts& facts) {
   const std::string& name = job.table_prefix;
   const ReleaseSettings& release = job.release;
-  if (!facts.list.versions.empty()) {
+  const versions::VersionList& list = facts.standing.list;
+  if (!list.versions.empty() && !HasOnlyUnpromotedDays(list)) {
     return absl::FailedPreconditionError(absl::StrCat(
         release.store, " has versions of model ", name, ", but no alias ",
         release.alias, "; choose the version to start from, as with `paramo ",
@@ -57,10 +68,16 @@ absl::Status EndEarlierJobs(Cluster& cluster, const JobFile& job,
   return absl::IsNotFound(deleted) ? absl::OkStatus() : deleted;
 }
 
+absl::Status DeleteModelIfPresent(Cluster& cluster, const JobFile& job) {
+  const absl::Status deleted =
+      FromClient(DeleteModel(cluster, job.table_prefix));
+  return absl::IsNotFound(deleted) ? absl::OkStatus() : deleted;
+}
+
 absl::Status LoadStartVersion(Cluster& cluster, const JobFile& job,
                               const DayFacts& facts,
                               const ProgressCallback& go_on) {
-  const versions::Version& start = *facts.start;
+  const versions::Version& start = *facts.standing.start;
   // Loading takes long, and makes the next version write all rows again.
   const bool is_loaded =
       start.run_id != 0 && facts.run.id == start.run_id && !facts.is_damaged;
@@ -81,23 +98,28 @@ absl::Status LoadStartVersion(Cluster& cluster, const JobFile& job,
 absl::Status BeginDay(Cluster& cluster, const JobFile& job,
                       const DayFacts& facts, const ProgressCallback& go_on,
                       const std::atomic<bool>& stop) {
-  if (!facts.start) {
+  const auto& start = facts.standing.start;
+  if (!start) {
     PARAMO_RETURN_IF_ERROR(CheckIsFirstDay(cluster, job, facts));
   }
   PARAMO_RETURN_IF_ERROR(EndEarlierJobs(cluster, job, stop));
-  if (facts.start) {
+  if (facts.standing.is_new_model) {
+    LogInfo(
+        "generation %d of model %s starts from nothing, to replace version %d",
+        job.release.generation, job.table_prefix, start->number);
+    PARAMO_RETURN_IF_ERROR(DeleteModelIfPresent(cluster, job));
+  } else if (start) {
     PARAMO_RETURN_IF_ERROR(LoadStartVersion(cluster, job, facts, go_on));
   } else {
-    LogInfo("%s has no version of model %s, so this is its first day",
+    LogInfo("%s has no promoted version of model %s, so this is its first day",
             job.release.store, job.table_prefix);
     if (HasOnlyFirstDay(facts)) {
-      PARAMO_RETURN_IF_ERROR(
-          FromClient(DeleteModel(cluster, job.table_prefix)));
+      PARAMO_RETURN_IF_ERROR(DeleteModelIfPresent(cluster, job));
     }
   }
   FaultPoint("worker.day.loaded");
   const std::string open =
-      FormatOpenDay({facts.day, facts.start ? facts.start->number : 0});
+      FormatOpenDay({facts.day, start ? start->number : 0});
   const RecordChanges changes = {{kOpenDayRecord, open}};
   return FromClient(RecordsOf(cluster, job).Commit(changes).status());
 }

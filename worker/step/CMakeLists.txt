@@ -19,4 +19,5 @@ paramo_library(worker/step
        paramo::worker_model
   PRIVATE_DEPS paramo::common_tensor_file paramo::client_collective
                paramo::client_model paramo::client_records
-               paramo::common_hash paramo::common_text paramo::common_blob)
+               paramo::common_hash paramo::common_text paramo::common_blob
+               paramo::common_versions)

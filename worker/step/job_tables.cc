@@ -75,9 +75,8 @@ absl::Status ExplainDifference(Cluster& cluster, const JobFile& job,
     for (const TableSpec& spec : specs) absl::StrAppend(&text, " ", spec.name);
     text += " (for a rule's parameter, with --param NAME=NUMBER)";
   }
-  return absl::AlreadyExistsError(absl::StrCat(
-      text, "; to train a new model, set another tables.prefix, or run ",
-      StartOverCommands(cluster, job)));
+  return absl::AlreadyExistsError(
+      absl::StrCat(text, "; ", AdviseNewModel(cluster, job)));
 }
 
 // Otherwise PREFIX.model may be that of a PyTorch model of the same name.
@@ -149,8 +148,8 @@ absl::Status CheckNoTableLost(Cluster& cluster, const JobFile& job,
       "model ", job.table_prefix, " is trained, but lacks its table(s) ",
       absl::StrJoin(lost, ", "),
       "; after a drop, restore the model from a snapshot or with `paramo model "
-      "resume`; to train a new model, set another tables.prefix, or run ",
-      StartOverCommands(cluster, job)));
+      "resume`; ",
+      AdviseNewModel(cluster, job)));
 }
 
 // The deleted rows would not return, and the gate would miss the damage,
@@ -298,6 +297,17 @@ absl::Status WarnOfDataLoss(Cluster& cluster, const JobFile& job) {
     LogWarning("%s", warning);
   }
   return absl::OkStatus();
+}
+
+std::string AdviseNewModel(Cluster& cluster, const JobFile& job) {
+  // The next day would load a deleted model again.
+  if (job.release.is_set()) {
+    return absl::StrCat(
+        "to train a new model under this name, set `release.generation: ",
+        job.release.generation + 1, "`");
+  }
+  return "to train a new model, set another tables.prefix, or run " +
+         StartOverCommands(cluster, job);
 }
 
 std::string StartOverCommands(Cluster& cluster, const JobFile& job) {

@@ -33,6 +33,9 @@ void LogIfModelContinues(Cluster& cluster, const Workload& work);
 // Errors: those of the cluster
 absl::Status WarnOfDataLoss(Cluster& cluster, const JobFile& job);
 
+// Returns "to train a new model, ...".
+std::string AdviseNewModel(Cluster& cluster, const JobFile& job);
+
 // Returns the shell commands, in backquotes, that remove what exists of the job
 // and its model.
 std::string StartOverCommands(Cluster& cluster, const JobFile& job);

@@ -1,7 +1,9 @@
 #include "client/cli/commands/model_versions.h"
 
+#include <algorithm>
 #include <map>
 #include <optional>
+#include <span>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
@@ -71,11 +73,12 @@ void AddAliasFlags(Config& config, AliasOptions& options) {
   config.Text("notes", options.notes, "the reason for the change").FlagOnly();
 }
 
-Setting& AddKeepFlag(Config& config, uint32_t& keep) {
+Setting& AddKeepFlag(Config& config, bool is_lasting, uint32_t& keep) {
   return config
       .Int("keep", keep, {0, UINT32_MAX},
-           "from now on, keep this many versions plus those with an alias; 0 "
-           "keeps all")
+           is_lasting ? "from now on, keep this many versions plus those with "
+                        "an alias; 0 keeps all"
+                      : "keep this many versions plus those with an alias")
       .Default("")
       .FlagOnly();
 }
@@ -106,6 +109,20 @@ Cell OptionalCell(uint64_t value, bool is_present) {
   return cell;
 }
 
+// The text has the last days, and the count if there are more.
+Cell DaysCell(const VersionInfo& version) {
+  constexpr size_t kDaysShownMax = 3;
+  Cell cell = ListCell(version.days);
+  const size_t shown = std::min(version.days.size(), kDaysShownMax);
+  cell.text = absl::StrJoin(std::span(version.days).last(shown), ",");
+  if (version.day_count > shown) {
+    cell.text = absl::StrCat("(", version.day_count - shown, " earlier)",
+                             shown > 0 ? "," : "", cell.text);
+  }
+  if (cell.text.empty()) cell.text = "-";
+  return cell;
+}
+
 VersionFields FieldsOf(const VersionInfo& version) {
   Cell metrics(absl::StrJoin(version.metrics, " ", absl::PairFormatter("=")));
   metrics.json = JsonObject({version.metrics.begin(), version.metrics.end()});
@@ -117,12 +134,14 @@ VersionFields FieldsOf(const VersionInfo& version) {
           {"step",
            OptionalCell(version.step.value_or(0), version.step.has_value())},
           {"run", run},
+          {"days", DaysCell(version)},
           {"created", TimeCell(version.created_unix_ms)},
           {"rows", version.rows},
           {"bytes", BytesCell(version.bytes)},
           {"new_bytes", BytesCell(version.new_bytes)},
           {"metrics", metrics},
           {"notes", ProseCell(version.notes)},
+          {"day_count", version.day_count},
           {"snapshot", version.snapshot},
           {"snapshot_url", version.snapshot_url}};
 }
@@ -182,9 +201,47 @@ int ShowAliasChange(const VersionFlags& flags,
     absl::StrAppend(&text, "; it was version ", change->previous);
   }
   PrintWarnings(change->warnings);
+  if (!change->notice.empty()) PrintWarnings({change->notice});
   VersionFields fields = FieldsOf(*change);
+  fields.emplace_back("notice", ProseCell(change->notice));
   fields.emplace_back("warnings", ListCell(change->warnings));
   return ShowDone(flags.cluster, text, fields);
+}
+
+int ShowVersionDays(const ClusterFlags& flags,
+                    const Result<std::vector<std::string>>& days) {
+  if (!days.ok()) return Fail(days.status());
+  Records records({"day"});
+  for (const std::string& day : *days) records.Add({Cell(day)});
+  return ShowRecords(flags, records);
+}
+
+// `model prune`, or `model retain` if the number is to last.
+int DeleteOldVersions(Config& config, const Args& args, bool is_lasting) {
+  VersionFlags flags(config);
+  uint32_t keep = 0;
+  const Setting& keep_flag = AddKeepFlag(config, is_lasting, keep);
+  flags.AddOptionalCluster(config);
+  config.Check([&] {
+    return keep_flag.given ? absl::OkStatus()
+                           : absl::InvalidArgumentError("--keep is required");
+  });
+  if (auto status = config.ParseMain(args)) return *status;
+  return flags.WithVersions([&](const ModelVersions& versions) {
+    const auto deleted =
+        is_lasting ? versions.Retain(keep) : versions.Prune(keep);
+    if (!deleted.ok()) return Fail(deleted.status());
+    Cell numbers(absl::StrJoin(*deleted, ", "));
+    numbers.json = JsonValue::Array(*deleted);
+    return ShowDone(
+        flags.cluster,
+        absl::StrCat(
+            "deleted versions: ", deleted->empty() ? "none" : numbers.text,
+            is_lasting ? ""
+                       : "; the retention of later versions is "
+                         "unchanged (see `paramo model retain`)"),
+        {{"deleted", numbers}});
+  });
 }
 
 // Resumes the model itself unless `branch` names a new one.
@@ -223,7 +280,7 @@ int RunModelPublish(const Args& args) {
       .FlagOnly();
   config.Text("notes", options.notes, "a description of the version")
       .FlagOnly();
-  const Setting& keep_flag = AddKeepFlag(config, keep);
+  const Setting& keep_flag = AddKeepFlag(config, /*is_lasting=*/true, keep);
   config.Switch("full", options.full, "share no files with earlier versions")
       .FlagOnly();
   config
@@ -238,6 +295,10 @@ int RunModelPublish(const Args& args) {
   config
       .Switch("force", options.force,
               "publish despite a failed run, a data loss or a lost model")
+      .FlagOnly();
+  config
+      .Switch("continuous", options.continuous,
+              "let the gate pass a run that has not finished")
       .FlagOnly();
   flags.cluster.AddTo(config);
   config.Check([&] { return ParseVersionMetrics(metrics, options.metrics); });
@@ -260,10 +321,17 @@ int RunModelVersions(const Args& args) {
   bool history = false;
   config.Switch("history", history, "list the changes of its aliases instead")
       .FlagOnly();
+  std::string days_of;
+  config.Text("days", days_of, "list all days of this version or alias instead")
+      .Unit("VERSION")
+      .FlagOnly();
   flags.AddOptionalCluster(config);
   config.Example("paramo model versions shop --store models");
   if (auto status = config.ParseMain(args)) return *status;
   return flags.WithVersions([&](const ModelVersions& versions) {
+    if (!days_of.empty()) {
+      return ShowVersionDays(flags.cluster, versions.ListDays(days_of));
+    }
     return history ? ShowVersionRows(flags.cluster, versions.History())
                    : ShowVersionRows(flags.cluster, versions.List());
   });
@@ -277,6 +345,10 @@ int RunModelPromote(const Args& args) {
   AddVersionArgument(config, version);
   AddAliasFlags(config, options);
   config.Switch("force", options.force, "promote even if the gate refuses")
+      .FlagOnly();
+  config
+      .Switch("change-days", options.change_days,
+              "even if that drops days, or brings rolled-back ones back")
       .FlagOnly();
   flags.AddOptionalCluster(config);
   config.Example("paramo model promote shop 7 --alias staging");
@@ -292,6 +364,11 @@ int RunModelRollback(const Args& args) {
   VersionFlags flags(config);
   AliasOptions options;
   AddAliasFlags(config, options);
+  config
+      .Int("to", options.to, {1, INT64_MAX},
+           "undo all promotions since that of this version")
+      .Default("")
+      .FlagOnly();
   flags.AddOptionalCluster(config);
   config.Example("paramo model rollback shop --store models");
   if (auto status = config.ParseMain(args)) return *status;
@@ -314,27 +391,16 @@ int RunModelUnalias(const Args& args) {
 }
 
 int RunModelPrune(const Args& args) {
-  Config config("paramo model prune", "deletes a model's old versions");
-  VersionFlags flags(config);
-  uint32_t keep = 0;
-  const Setting& keep_flag = AddKeepFlag(config, keep);
-  flags.AddOptionalCluster(config);
-  config.Check([&] {
-    return keep_flag.given ? absl::OkStatus()
-                           : absl::InvalidArgumentError("--keep is required");
-  });
+  Config config("paramo model prune", "deletes a model's old versions once");
   config.Example("paramo model prune shop --keep 10");
-  if (auto status = config.ParseMain(args)) return *status;
-  return flags.WithVersions([&](const ModelVersions& versions) {
-    const auto deleted = versions.Prune(keep);
-    if (!deleted.ok()) return Fail(deleted.status());
-    Cell numbers(absl::StrJoin(*deleted, ", "));
-    numbers.json = JsonValue::Array(*deleted);
-    return ShowDone(
-        flags.cluster,
-        "deleted versions: " + (deleted->empty() ? "none" : numbers.text),
-        {{"deleted", numbers}});
-  });
+  return DeleteOldVersions(config, args, /*is_lasting=*/false);
+}
+
+int RunModelRetain(const Args& args) {
+  Config config("paramo model retain",
+                "deletes a model's old versions, now and after each publish");
+  config.Example("paramo model retain shop --keep 30");
+  return DeleteOldVersions(config, args, /*is_lasting=*/true);
 }
 
 int RunModelCopyVersion(const Args& args) {

@@ -11,6 +11,7 @@ int RunModelPromote(const Args& args);
 int RunModelRollback(const Args& args);
 int RunModelUnalias(const Args& args);
 int RunModelPrune(const Args& args);
+int RunModelRetain(const Args& args);
 int RunModelCopyVersion(const Args& args);
 int RunModelBranch(const Args& args);
 int RunModelResume(const Args& args);

@@ -41,6 +41,10 @@ struct VersionInfo {
   std::vector<std::string> warnings;  // PublishModel only
   // The label of the run that trained it; empty without one.
   std::string run = {};
+  // Of the days that jobs with `release` have trained: the last 31, oldest
+  // first, and the number of all.
+  std::vector<std::string> days = {};
+  uint64_t day_count = 0;
 };
 
 struct AliasChange {
@@ -53,12 +57,21 @@ struct AliasChange {
   // Promote and Rollback only: the parameters and buffers whose shapes differ
   // between the two versions, or why they could not be compared.
   std::vector<std::string> warnings = {};
+  // Promote only: says that the gate could check nothing, or is empty.
+  std::string notice = {};
 };
 
 struct AliasOptions {
   std::string alias = "production";  // [a-z][a-z0-9._-]{0,63}
   std::string notes = {};            // for the history; at most 4,096 bytes
   bool force = false;                // Promote only: skip the gate
+  // Promote only: the version may lack days of the alias, or have days that
+  // were rolled back. `force` does not imply that.
+  bool change_days = false;
+  // Rollback only: undo all promotions since that of this version.
+  uint64_t to = 0;
+  // Promote only: the version that the alias must have; 0 for no alias.
+  std::optional<uint64_t> from = {};
 };
 
 // The versions of one model in one store. It needs no cluster, and each change
@@ -76,24 +89,29 @@ class ModelVersions {
   // Oldest first.
   Result<std::vector<VersionInfo>> List() const;
   Result<VersionInfo> Get(const std::string& version) const;
+  // All days of a version, oldest first. Cost: reads the model's records.
+  Result<std::vector<std::string>> ListDays(const std::string& version) const;
   // The last 1,000 changes of all aliases, oldest first.
   Result<std::vector<AliasChange>> History() const;
 
   // Creates or moves an alias.
   // Errors: DATA_LOSS            a file of the version is missing or truncated
-  //         FAILED_PRECONDITION  the gate refuses the version, for the reason
-  //                              in the message (docs/serve/versions.md)
+  //         FAILED_PRECONDITION  the gate refuses the version, or it changes
+  //                              the alias's days (docs/serve/versions.md)
+  //         ABORTED              the alias does not have the version `from`
   Result<AliasChange> Promote(const std::string& version,
                               const AliasOptions& options = {}) const;
   // Undoes the alias's last promotion that is not yet undone.
-  // Errors: FAILED_PRECONDITION if it has no earlier version
+  // Errors: FAILED_PRECONDITION if it has no such earlier version
   Result<AliasChange> Rollback(const AliasOptions& options = {}) const;
   Result<AliasChange> Unalias(const AliasOptions& options) const;
 
-  // Keeps only the newest `keep` versions from now on, and for each alias its
-  // version and the one that Rollback would return to. 0 keeps all. Returns the
-  // numbers of the deleted versions.
+  // Deletes all but the newest `keep` versions, each alias's version, and the
+  // one that Rollback would return to. 0 keeps all. Returns the numbers of the
+  // deleted versions. Later publishes are not affected.
   Result<std::vector<uint64_t>> Prune(uint32_t keep) const;
+  // The same, and makes each later publish do so too.
+  Result<std::vector<uint64_t>> Retain(uint32_t keep) const;
 
   // Copies a version with all its files to the store `to`, through this
   // process, and returns it as that store lists it. It keeps its number unless
@@ -122,11 +140,18 @@ class ModelVersions {
 Result<ModelVersions> FindModelVersions(Cluster& cluster,
                                         const std::string& model);
 
+// The losses of a training loop's steps, by which the gate judges its version.
+struct ReportedLoss {
+  double first = 0;  // the highest of the first steps; 0 if unknown
+  double last = 0;   // the median of the last steps
+  uint64_t steps = 0;
+};
+
 struct PublishOptions {
   std::string store = {};  // empty means that of FindModelVersions
   std::map<std::string, double> metrics = {};  // finite; at most 256
   std::string notes = {};                      // at most 4,096 bytes
-  std::optional<uint32_t> keep = {};           // as ModelVersions::Prune
+  std::optional<uint32_t> keep = {};           // as ModelVersions::Retain
   // As for CreateSnapshot. The contents are fixed from the phase "writing" on.
   ProgressCallback progress = {};
   // Makes `store` the model's default store, even if it has one already.
@@ -137,6 +162,10 @@ struct PublishOptions {
   // Publish despite a failed run, an unacknowledged data loss, or a model that
   // began anew although it was to resume.
   bool force = false;
+  // The run is not meant to end first, so the gate does not refuse the version
+  // as that of an unfinished run.
+  bool continuous = false;
+  std::optional<ReportedLoss> loss = {};  // finite
 };
 
 // Makes the next version from one consistent cut, while training continues.

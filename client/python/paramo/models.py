@@ -132,6 +132,7 @@ class Models:
         make_default: bool = False,
         allow_non_finite: Collection[str] = (),
         force: bool = False,
+        continuous: bool = False,
     ) -> Version:
         """Makes the model's next version, while other processes train it.
 
@@ -143,13 +144,15 @@ class Models:
                 its first publish or its training loop has chosen.
             metrics: at most 256 finite numbers.
             notes: at most 4,096 bytes.
-            keep: as for `Versions.prune`.
+            keep: as for `Versions.retain`.
             make_default: makes `store` the model's default store. Without it,
                 a publish to another store warns that the default remains.
             allow_non_finite: the names of parameters and buffers that may hold
                 NaNs and infinities.
             force: publishes despite a failed run, an unacknowledged data loss,
                 or a model that began anew although it was to resume.
+            continuous: the run is not meant to end first, so the gate does not
+                refuse the version as that of an unfinished run.
 
         Raises:
             InvalidArgument: a malformed URL, metric or note.
@@ -158,7 +161,14 @@ class Models:
                 or running statistic holds an infinity; or a case of `force`.
         """
         request = PublishRequest(
-            store, metrics, notes, keep, make_default, allow_non_finite, force
+            store,
+            metrics,
+            notes,
+            keep,
+            make_default,
+            allow_non_finite,
+            force,
+            continuous,
         )
         self._cluster._before_write()
         with self._cluster._around_snapshot():

@@ -18,6 +18,7 @@ import dataclasses
 import math
 import numbers
 import os
+import sys
 import warnings
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, SupportsFloat
@@ -45,6 +46,10 @@ class Version:
     snapshot: str  # its name in `SnapshotStore(snapshot_url)`
     snapshot_url: str
     run: str | None = None  # the label of the run that trained it
+    # Of the days that jobs with `release` have trained: the last 31, oldest
+    # first, and the number of all.
+    days: list[str] = dataclasses.field(default_factory=list)
+    day_count: int = 0
 
 
 @dataclasses.dataclass(frozen=True)
@@ -60,6 +65,8 @@ class AliasChange:
     # From `promote` and `rollback` only: the shapes that differ between the two
     # versions, or why they could not be compared.
     warnings: tuple[str, ...] = dataclasses.field(default=(), compare=False)
+    # From `promote` only: says that the gate could check nothing.
+    notice: str = dataclasses.field(default="", compare=False)
 
 
 Reference = int | str | Version
@@ -83,6 +90,10 @@ class Versions:
         """Returns one version."""
         return version_of(self._core.get(self._reference(version)))
 
+    def days(self, version: Reference) -> builtins.list[str]:
+        """Returns all days that a version has, oldest first."""
+        return self._core.days(self._reference(version))
+
     def aliases(self) -> dict[str, int]:
         """Returns the number of each alias's version."""
         return {alias: x.number for x in self.list() for alias in x.aliases}
@@ -98,6 +109,7 @@ class Versions:
         *,
         notes: str = "",
         force: bool = False,
+        change_days: bool = False,
     ) -> AliasChange:
         """Creates or moves an alias. `notes` are recorded with the change.
 
@@ -107,31 +119,43 @@ class Versions:
         Raises:
             FailedPrecondition: without `force`, the gate refuses the version
                 (docs/serve/versions.md#the-gate). The message has the figures.
+                Without `change_days`, the version lacks a day that the alias
+                has, or has a day that was rolled back.
         """
-        options = _alias_options(alias, notes, force)
+        options = _alias_options(alias, notes, force, change_days)
         return _change_of(self._core.promote(self._reference(version), options))
 
     def rollback(
-        self, alias: str = "production", *, notes: str = ""
+        self,
+        alias: str = "production",
+        *,
+        notes: str = "",
+        to: Reference | None = None,
     ) -> AliasChange:
-        """Undoes the alias's last promotion that is not yet undone.
+        """Undoes the alias's last promotion, or all since that of `to`.
 
         Raises:
-            FailedPrecondition: the alias has no earlier version.
+            FailedPrecondition: the alias has no such earlier version.
         """
-        return _change_of(self._core.rollback(_alias_options(alias, notes)))
+        number = 0 if to is None else self.get(to).number
+        options = _alias_options(alias, notes, to=number)
+        return _change_of(self._core.rollback(options))
 
     def unalias(self, alias: str) -> AliasChange:
         """Removes an alias, so that retention may delete its versions."""
         return _change_of(self._core.unalias(_alias_options(alias, "")))
 
     def prune(self, keep: int) -> builtins.list[int]:
-        """Keeps only the newest `keep` versions from now on; 0 keeps all.
+        """Deletes all but the newest `keep` versions, once; 0 keeps all.
 
         Each alias also keeps its version, and the one that `rollback` would
         return to. Returns the numbers of the deleted versions.
         """
         return self._core.prune(_count(keep))
+
+    def retain(self, keep: int) -> builtins.list[int]:
+        """Prunes now, and makes each later publish do the same."""
+        return self._core.retain(_count(keep))
 
     def copy(self, version: Reference, to: Location) -> Version:
         """Copies a version to the store `to`, and returns it as listed there.
@@ -161,7 +185,11 @@ class Versions:
 
 
 class PublishRequest:
-    """The arguments of one publish, checked and copied."""
+    """The arguments of one publish, checked and copied.
+
+    Attributes:
+        loss: of a training loop, as ReportedLoss in paramo/versions.h.
+    """
 
     def __init__(
         self,
@@ -172,6 +200,7 @@ class PublishRequest:
         make_default: bool,
         allow_non_finite: Collection[str],
         force: bool = False,
+        continuous: bool = False,
     ) -> None:
         if not isinstance(metrics, Mapping | None):
             raise _invalid("metrics", metrics, "a dict of numbers")
@@ -180,7 +209,8 @@ class PublishRequest:
             raise _invalid("allow_non_finite", names, "a list of names")
         self.store = "" if store is None else _url(store)
         self.allow_non_finite = [_text("a tensor's name", x) for x in names]
-        self._force = bool(force)
+        self._consent = bool(force), bool(continuous)
+        self.loss: tuple[float, float, int] | None = None
         self._metrics = {
             _text("a metric's name", name): _number(name, value)
             for name, value in (metrics or {}).items()
@@ -214,33 +244,47 @@ class PublishRequest:
         It cancels the publish by returning False.
         """
         options = self._metrics, *self._arguments, self.allow_non_finite
+        loss = core.ReportedLoss(*self.loss) if self.loss else None
+        for_gate = *self._consent, loss
         return version_of(
             core.publish_model(
-                cluster, model, self.store, *options, self._force, before_cut
+                cluster, model, self.store, *options, *for_gate, before_cut
             )
         )
 
 
 def version_of(info: core.VersionInfo) -> Version:
-    *fields, run, problems = info.fields()
+    *fields, run, days, day_count, problems = info.fields()
     for problem in problems:
         warnings.warn(f"version {fields[0]}: {problem}", stacklevel=4)
-    return dataclasses.replace(Version(*fields), run=run or None)
+    return dataclasses.replace(
+        Version(*fields), run=run or None, days=days, day_count=day_count
+    )
 
 
 def _change_of(change: core.AliasChange) -> AliasChange:
-    alias, action, previous, version, time, notes, problems = change.fields()
+    alias, action, previous, version, time, notes, problems, notice = (
+        change.fields()
+    )
+    if notice:
+        print(f"paramo: {notice}", file=sys.stderr)
     if problems:
         warnings.warn(f"{alias} has moved; {'; '.join(problems)}", stacklevel=3)
     moved = previous or None, version or None
-    return AliasChange(alias, action, *moved, time, notes, tuple(problems))
+    return AliasChange(
+        alias, action, *moved, time, notes, tuple(problems), notice
+    )
 
 
 def _alias_options(
-    alias: str, notes: str, force: bool = False
+    alias: str,
+    notes: str,
+    force: bool = False,
+    change_days: bool = False,
+    to: int = 0,
 ) -> core.AliasOptions:
     texts = _text("alias", alias), _text("notes", notes)
-    return core.AliasOptions(*texts, bool(force))
+    return core.AliasOptions(*texts, bool(force), bool(change_days), to)
 
 
 def _url(store: Any) -> str:

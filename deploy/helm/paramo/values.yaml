@@ -75,7 +75,7 @@ worker:
   # command: [python, /app/train.py]  # Your own program, in `image`.
   # replicas: 1  # Pods that run `command`; 0 pauses the training.
   # kind: Job  # A Deployment replaces evicted pods at once, but never completes.
-  # run: "2026-12-29"  # The label of the run that `command` trains. Quote it.
+  # run: "2026-12-29"  # The run of `command`, or the day of `job`. Quote it.
   # terminationGracePeriodSeconds: 120  # Half for a step, and half for the save.
   # credentialsSecret: ""  # A Secret whose keys are AWS_* variables.
   # serviceAccount: {create: false, annotations: {}}  # Named NAME-worker.

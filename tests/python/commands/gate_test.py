@@ -24,6 +24,19 @@ def loss(end, error=None):
     return metrics | ({"loss_change_error": error} if error else {})
 
 
+def auc(value, examples=100_000):
+    return share(0.1, examples) | {"held_out_auc": value, "mean_label": 0.1}
+
+
+def rmse(value):
+    return mean(5) | {"held_out_rmse": value}
+
+
+def reference(value, before):
+    losses = {"reference_loss": value, "reference_alias_loss": before}
+    return losses | {"reference_change_error": 0.001, "reference_examples": 99}
+
+
 @pytest.fixture(scope="module")
 def name(tmp_path_factory, address, cluster):
     """A small model without metrics, which all tests share."""
@@ -67,6 +80,24 @@ CASES = {
     "no error": ([], loss(0.54), None),
     "no error, far worse": ([], loss(0.6), "the limit is 0.55"),
     "rmse": ([], {"start_rmse": 1, "held_out_rmse": 2}, "RMSE"),
+    "halving": ([share(0.07), share(0.036)], share(0.018), "trend of 2 days"),
+    "an accepted leap": ([share(0.07), share(0.02)], share(0.018), None),
+    "chance": ([auc(0.77)], auc(0.494), "nearer to chance"),
+    "chance on few rows": ([auc(0.77)], auc(0.494, examples=1000), None),
+    "always chance": ([auc(0.51)], auc(0.494), None),
+    "fading": ([auc(0.8), auc(0.74), auc(0.67)], auc(0.6), "nearer to chance"),
+    "leak": ([auc(0.77)], auc(0.99), "reveals the label"),
+    "learning": ([auc(0.65)], auc(0.8), None),
+    "leak in a regression": ([rmse(8)], rmse(1), "reveals the label"),
+    "reference": ([], reference(0.53, 0.5), "has 0.5 on the same rows"),
+    "reference over days": (
+        [reference(0.5, 0.5), reference(0.54, 0.52)],
+        reference(0.56, 0.54),
+        "from 0.5 to 0.56 since version 1",
+    ),
+    "reported loss": ([{"loss": 0.3}], {"loss": 4}, "training loss is 4"),
+    "noisy loss": ([{"loss": 0.3}], {"loss": 2}, None),
+    "negative loss": ([{"loss": -3}], {"loss": 4}, None),
 }
 
 
@@ -95,3 +126,28 @@ def test_a_way_back_is_never_refused(local, publish, name):
     assert cli(local, "model", "rollback", name)["version"] == 1
     cli(local, "model", "promote", name, 3)
     assert cli(local, "model", "promote", name, 1)["version"] == 1
+
+
+def test_the_gate_says_when_it_could_check_nothing(local, publish, name):
+    versions = paramo.Versions(name, "s")
+    assert "could check nothing" in versions.promote(publish({})).notice
+    assert not versions.promote(publish(loss(0.5))).notice
+    publish({"unknown": 1})
+    change = cli(local, "model", "promote", name, "latest")
+    assert "could check nothing" in change["notice"]
+
+
+def test_a_prune_is_not_a_retention(local, publish, name):
+    def numbers_after_two_more():
+        publish({})
+        publish({})
+        return [x.number for x in paramo.Versions(name, "s").list()]
+
+    assert numbers_after_two_more() == [1, 2]
+    assert cli(local, "model", "prune", name, "--keep=1") == {"deleted": [1]}
+    assert numbers_after_two_more() == [2, 3, 4]
+    assert cli(local, "model", "retain", name, "--keep=2") == {"deleted": [2]}
+    assert paramo.Versions(name, "s").prune(1) == [3]
+    assert numbers_after_two_more() == [5, 6]
+    assert paramo.Versions(name, "s").retain(0) == []
+    assert numbers_after_two_more() == [5, 6, 7, 8]

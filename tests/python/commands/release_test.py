@@ -406,6 +406,9 @@ def test_a_time_that_is_a_plain_number_is_refused(name):
     [
         ({"release": {"alias": "live"}}, [], "store"),
         ({"release": {"store": "s", "alias": "latest"}}, [], "another alias"),
+        ({"release": {"store": "s", "day": "a b"}}, [], "invalid day"),
+        ({}, ["--day=a/b"], "invalid day"),
+        ({"release": {"store": "s", "gate": {"min_auc": 2}}}, [], "min_auc"),
         ({}, ["--save-weights=m.npz"], "omit"),
     ],
 )

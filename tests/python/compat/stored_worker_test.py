@@ -66,7 +66,7 @@ def test_a_failed_run_keeps_its_reason(nodes):
 
 
 @pytest.mark.parametrize("release", DAYS_RELEASES)
-def test_days_keep_their_results_and_a_stopped_one_continues(
+def test_days_keep_their_results_and_a_stopped_one_is_trained(
     release: str, tmp_path: Path
 ) -> None:
     with (
@@ -75,24 +75,32 @@ def test_days_keep_their_results_and_a_stopped_one_continues(
         worker.cluster_in(tmp_path) as nodes,
     ):
         nodes.start()
-        runs = nodes.cli("history", days.MODEL)
         versions = paramo.Versions(days.MODEL, days.STORE)
-        days.run_day(nodes, days.PROMOTED[0])
+        for day in days.PROMOTED:
+            days.run_day(nodes, day)
         log = days.run_day(nodes, days.ROLLED_BACK, days.NOT_PROMOTED)
         assert "moved back" in log
-        log = days.run_day(nodes, days.REFUSED, days.NOT_PROMOTED)
-        assert "share of positives" in log
+        with pytest.raises(paramo.FailedPrecondition, match="undo the rollb"):
+            versions.promote(days.ROLLED_BACK, force=True)
+        with pytest.raises(paramo.FailedPrecondition, match="drop the day"):
+            versions.promote(days.PROMOTED[0], force=True)
         assert len(versions.list()) == days.REFUSED
         assert versions.get("production").number == days.PROMOTED[-1]
 
         days.run_day(nodes, days.STOPPED)
         version = versions.get("production")
-        assert version.number == days.STOPPED
+        assert (version.number, version.day_count) == (days.STOPPED, 3)
         wanted = np.loadtxt("scores.txt")
         assert np.ptp(wanted) > 0.1
         np.testing.assert_allclose(days.score_production(), wanted, atol=1e-5)
-        # The job has kept its run id, so the history has one run of that day.
-        *earlier, last = nodes.cli("history", days.MODEL)
-        assert len(earlier) == len(runs) - 1
+        last = nodes.cli("history", days.MODEL)[-1]
         assert last["state"] == "finished"
         assert last["examples"] == version.metrics["train_examples"]
+
+        days.run_day(nodes, days.PROMOTED[0])
+        assert "moved back" in days.run_day(
+            nodes, days.ROLLED_BACK, days.NOT_PROMOTED
+        )
+        log = days.run_day(nodes, days.REFUSED, days.NOT_PROMOTED)
+        assert "share of positives" in log
+        assert versions.get("production") == version

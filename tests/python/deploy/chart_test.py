@@ -196,6 +196,15 @@ def test_a_day_always_starts_has_the_store_and_fails_if_it_is_refused():
         for x in job["podFailurePolicy"]["rules"])
 
 
+@pytest.mark.parametrize("day", ["2027-01-08", "20270108"])
+def test_the_run_of_a_built_in_day_is_its_name(day):
+    [job] = rendered(
+        "worker.job.job=clicks,worker.job.release.store=/snapshots,"
+        f"snapshots.claim=store,worker.run={day}", "Job").values()
+    [worker] = job["template"]["spec"]["containers"]
+    assert f"--day={day}" in worker["args"]
+
+
 def test_a_day_needs_a_store_that_trainers_may_write():
     day = "worker.job.job=clicks,worker.job.release.store=s3://b/models"
     assert "set snapshots.url or snapshots.claim" in render(day).stderr

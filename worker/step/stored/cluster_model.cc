@@ -159,9 +159,7 @@ absl::Status ClusterModel::AddAdvice(absl::Status status,
                                      const JobFile& job) const {
   if (!absl::IsFailedPrecondition(status)) return status;
   return absl::FailedPreconditionError(
-      absl::StrCat(status.message(),
-                   "; to train a new model, set another tables.prefix, or run ",
-                   StartOverCommands(*cluster_, job)));
+      absl::StrCat(status.message(), "; ", AdviseNewModel(*cluster_, job)));
 }
 
 uint64_t ClusterModel::ComputeFingerprint() const {

@@ -1,12 +1,10 @@
 #include "worker/step/stored/run_record.h"
 
-#include <algorithm>
 #include <cmath>
 #include <map>
 #include <optional>
 #include <utility>
 
-#include "absl/strings/match.h"
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
@@ -21,20 +19,6 @@
 
 namespace paramo {
 namespace {
-
-constexpr size_t kTrainedDayBytes = 17;   // 16 digits and a line feed
-constexpr size_t kTrainedDaysMax = 4000;  // ten years, or five months of hours
-
-std::string TrainedDayLine(uint64_t data) {
-  return absl::StrCat(absl::Hex(data, absl::kZeroPad16), "\n");
-}
-
-std::string WithTrainedData(std::string record, uint64_t data) {
-  if (!IsLastTrainedData(record, data)) record += TrainedDayLine(data);
-  const size_t kept =
-      std::min(record.size(), kTrainedDaysMax * kTrainedDayBytes);
-  return record.substr(record.size() - kept);
-}
 
 // Returns the standard error in the unit of the figures. A regression's figures
 // are roots, and a - b = (a^2 - b^2) / (a + b).
@@ -84,14 +68,6 @@ OpenDay ParseOpenDay(const std::string& record) {
   return is_valid ? day : OpenDay();
 }
 
-bool HasTrainedData(const std::string& record, uint64_t data) {
-  return absl::StrContains(record, TrainedDayLine(data));
-}
-
-bool IsLastTrainedData(const std::string& record, uint64_t data) {
-  return record.ends_with(TrainedDayLine(data));
-}
-
 absl::Status StoreRunStart(Cluster& cluster, const JobFile& job, uint64_t id) {
   const Records records = RecordsOf(cluster, job);
   auto found = records.Get({kRunRecord, kOpenDayRecord});
@@ -134,24 +110,26 @@ absl::Status StoreRunFailure(Cluster& cluster, const JobFile& job, uint64_t id,
 
 void FinishedRun::AddTo(RecordChanges& changes) const {
   changes[kRunRecord] = run;
-  if (!days.empty()) changes[kTrainedDaysRecord] = days;
+  changes[versions::kGateRecord] = gate;
+  if (!days.empty()) changes[versions::kDaysRecord] = days;
 }
 
 absl::StatusOr<FinishedRun> DescribeFinishedRun(Cluster& cluster,
                                                 const Workload& work,
                                                 const Evaluation& held_out) {
   const JobFile& job = work.job;
-  auto found = RecordsOf(cluster, job).Get({kRunRecord, kTrainedDaysRecord});
+  auto found = RecordsOf(cluster, job).Get({kRunRecord});
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
   const uint64_t id = model::ParseRunRecord((*found)[kRunRecord].value).id;
   FinishedRun finished;
   finished.run =
       model::FormatRun(model::RunPhase::kFinished, MakeRunLabel(job.data_file),
                        CollectRunMetrics(work, held_out), {id, job.run.day});
-  if (job.release.is_set()) {
-    finished.days =
-        WithTrainedData((*found)[kTrainedDaysRecord].value, job.run.data);
-  }
+  finished.gate = versions::EncodeGateFacts(
+      {.held_out_examples = static_cast<double>(work.test->examples()),
+       .columns = job.run.columns,
+       .bounds = job.release.bounds});
+  finished.days = job.run.days_record;
   return finished;
 }
 

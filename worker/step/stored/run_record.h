@@ -17,8 +17,6 @@ namespace paramo {
 inline constexpr char kRunRecord[] = "run";
 // The day that may train the model, if a job with `release` has begun one.
 inline constexpr char kOpenDayRecord[] = "worker/day";
-// The data of the last days that the model has learned.
-inline constexpr char kTrainedDaysRecord[] = "worker/days";
 
 // Returns the id of the job's run, which is never 0. It derives from the job,
 // so that workers which start together agree on it without a further protocol.
@@ -30,10 +28,6 @@ struct OpenDay {
 };
 std::string FormatOpenDay(OpenDay day);
 OpenDay ParseOpenDay(const std::string& record);
-
-// Whether the record kTrainedDaysRecord lists RunIdentity::data.
-bool HasTrainedData(const std::string& record, uint64_t data);
-bool IsLastTrainedData(const std::string& record, uint64_t data);
 
 // Names the run in its model. Call it after each join, before the first step.
 // Errors: also FAILED_PRECONDITION if the job has `release`, and the model is
@@ -48,6 +42,7 @@ absl::Status StoreRunFailure(Cluster& cluster, const JobFile& job, uint64_t id,
 // The values of the records of a finished run.
 struct FinishedRun {
   std::string run;
+  std::string gate;
   std::string days;  // empty if the record stays as it is
 
   // `changes` then borrows this object.

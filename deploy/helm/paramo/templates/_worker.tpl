@@ -34,6 +34,7 @@ volume mounts. */}}
 {{- $worker := .Values.worker }}
 {{- $flags := dict "job" "/etc/paramo/job/job.yaml" "listen" "$(POD_IP):0" }}
 {{- if $worker.cache }}{{ $_ := set $flags "cache-dir" "/cache" }}{{ end }}
+{{- with $worker.run }}{{ $_ := set $flags "day" . }}{{ end }}
 {{- with $worker.gpus }}
   {{- $_ := set $flags "device" (print "cuda:" (until (int .) | join ",")) }}
 {{- end -}}

@@ -53,8 +53,8 @@ upgrade.yaml those about changes. */}}
 {{- if and .command (not .image) }}
   {{- fail "worker.command needs worker.image, because Paramo's image has no Python" }}
 {{- end }}
-{{- if and .job (dig "run" "" . | toString) }}
-  {{- fail "worker.run is for worker.command; to train again, change worker.job.job" }}
+{{- if and .job (not .job.release) (dig "run" "" . | toString) }}
+  {{- fail "worker.run is for worker.command and worker.job.release; to train again, change worker.job.job" }}
 {{- end }}
 {{- if and .job (hasKey . "replicas") }}
   {{- fail "worker.replicas is for worker.command; set worker.job.workers instead" }}

@@ -107,7 +107,9 @@ class VersionActions:
             (version,) = filter(None, (x.result(WAIT) for x in futures))
         else:
             with machine.saved(name):
-                version = self.models.publish(name, store, keep=KEEP)
+                version = self.models.publish(
+                    name, store, keep=KEEP, continuous=True
+                )
         releases = Releases(self.models.versions(name))
         releases = self.releases.setdefault(name, releases)
         releases.add(version, machine.oracles[name])

@@ -69,3 +69,48 @@ def test_a_failed_run_is_published_only_by_force_or_after_a_repeat(
     cluster.models.publish(name, tmp_path / "a", force=True)
     train(cluster, name, dense, run, lambda _: None)
     assert cluster.models.publish(name).step == 2
+
+
+def test_the_gate_refuses_a_run_whose_reported_loss_has_diverged(
+    cluster, name, tmp_path
+):
+    ids = torch.arange(20)
+
+    def publish_day(day, rate):
+        torch.manual_seed(0)
+        model = nn.Sequential(nn.Embedding(20, 4), nn.Linear(4, 1))
+        plain = torch.optim.SGD(model.parameters(), rate)
+        with remote.distribute(
+            model, plain, cluster, name=name, run=day, existing="resume"
+        ) as optimizer:
+            for _ in range(30):
+                optimizer.zero_grad()
+                (
+                    loss := (model(ids)[:, 0] - ids % 2).square().mean()
+                ).backward()
+                optimizer.step(loss=loss)
+                if loss > 1e4:
+                    break
+            return optimizer.publish(tmp_path).result()
+
+    versions = paramo.Versions(name, tmp_path)
+    for day in "mon", "tue":
+        assert not versions.promote(publish_day(day, 0.1)).notice
+    with pytest.raises(FailedPrecondition, match="raised the training loss"):
+        versions.promote(publish_day("wed", 5))
+
+
+def test_a_publish_from_outside_an_unfinished_run_needs_consent(
+    cluster, name, tmp_path
+):
+    def publish(optimizer):
+        optimizer.checkpoint()
+        for consent in False, True:
+            cluster.models.publish(name, tmp_path, continuous=consent)
+
+    train(cluster, name, "servers", "mon", publish)
+    versions = paramo.Versions(name, tmp_path)
+    with pytest.raises(FailedPrecondition, match="continuous=True"):
+        versions.promote(1)
+    versions.promote(2)
+    versions.promote(cluster.models.publish(name))

@@ -78,6 +78,7 @@ TEST(Cli, HelpOfEveryCommandFitsAScreen) {
                               "model rollback",
                               "model unalias",
                               "model prune",
+                              "model retain",
                               "model copy-version",
                               "model branch",
                               "model resume",

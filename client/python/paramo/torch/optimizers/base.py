@@ -314,7 +314,9 @@ class RunOptimizer(torch.optim.Optimizer):
             make_default=True,
             allow_non_finite=allow_non_finite,
             force=force,
+            continuous=True,
         )
+        request.loss = state.timing.losses.summarize()
         request.drop_non_finite_metrics()
         request.allow_non_finite += state.guard.masks()
         state.model.store.note_failure(None)  # this worker is still at work
