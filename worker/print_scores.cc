@@ -47,14 +47,17 @@ class NumericColumns {
 
   void Clear() { std::ranges::fill(counts_, Counts()); }
 
-  // `scaled` has the scaled value of each feature.
-  void Count(absl::Span<const Feature> features, const float* scaled) {
+  // `scaled` ends with the same features. An outlier has another key there.
+  void Count(absl::Span<const Feature> features, const SparseFeatures& scaled) {
+    size_t at = scaled.keys.size() - features.size();
     for (const auto& [key, value, field] : features) {
       if (field >= counts_.size()) break;
       Counts& counts = counts_[field];
       ++counts.values;
-      counts.far += std::abs(*scaled++) > Standardizer::kFarDeviations;
+      counts.far += scaled.keys[at] != key ||
+                    std::abs(scaled.values[at]) > Standardizer::kFarDeviations;
       counts.outside += ranges_[field].Excludes(value);
+      ++at;
     }
   }
 
@@ -138,9 +141,8 @@ class ScoredPiece final : public ExamplePiece {
   }
 
   void Add(const Example& example) override {
-    const size_t first = batch_.sparse.values.size();
     all_.scaler.AppendScaled(example.features, batch_.sparse);
-    numeric_.Count(example.features, batch_.sparse.values.data() + first);
+    numeric_.Count(example.features, batch_.sparse);
     ids_.push_back(example.id);
     cells_.insert(cells_.end(), example.cells.begin(), example.cells.end());
   }

@@ -84,11 +84,11 @@ absl::StatusOr<Workload> OpenFromStart(const WorkerOptions& options,
   }
   ModelState* saved = options.load_file.empty() ? nullptr : &start;
   PARAMO_RETURN_IF_ERROR(ChooseLayout(std::nullopt, saved, job));
-  PARAMO_ASSIGN_OR_RETURN(Workload work,
-                          OpenWorkload(std::move(job), options.device));
-  if (start.schema)
-    PARAMO_RETURN_IF_ERROR(AdoptStatistics(*start.schema, work));
-  return work;
+  const auto adopt = [&](const Workload& work) {
+    return start.schema ? AdoptStatistics(*start.schema, work)
+                        : absl::OkStatus();
+  };
+  return OpenWorkload(std::move(job), options.device, adopt);
 }
 
 absl::StatusOr<ReferenceResult> Train(

@@ -27,8 +27,9 @@ enum class SplitRule {
 
 // Version 1 reads a Parquet value as its text in a CSV file. Version 2 keeps
 // the meaning of its type. Version 3 reads lists, and limits the effect of
-// outliers (docs/formats/model.md).
-inline constexpr int kReadingVersion = 3;
+// outliers. Version 4 gives outliers their own keys, has provisional
+// statistics, and limits the sum of a long list (docs/formats/model.md).
+inline constexpr int kReadingVersion = 4;
 
 // How a column writes the dates whose year comes last.
 enum class DateOrder { kUnknown, kDayFirst, kMonthFirst };
@@ -84,6 +85,7 @@ struct ExampleFormat {
   std::string group;                // the column that groups the AUC, if any
   bool skips_group = false;         // the file has no held-out rows
   std::string negative;             // the other label; needs `positive`
+  bool has_embeddings = false;      // as the model's kind
   BadRowLimit max_bad_rows;
   std::map<std::string, DateOrder> dates;  // by the name of a numeric column
   StatedKeys stated;
@@ -106,6 +108,10 @@ struct ExampleFormat {
   }
   bool reads_lists() const { return reading_version >= 3; }
   bool limits_outliers() const { return reading_version >= 3 && csv(); }
+  bool records_reach() const { return reading_version >= 4 && csv(); }
+  bool limits_lists() const {
+    return reading_version >= 4 && has_embeddings && !multi_valued.empty();
+  }
   bool reads_group() const {
     return needs_label && !group.empty() && !skips_group;
   }

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <cstring>
+#include <utility>
 #include <vector>
 
 #include "common/features/time_columns.h"
@@ -28,6 +29,16 @@ static_assert(sizeof(EncodedMoments) == 32);
 
 constexpr uint32_t kTabulatedCounts = 1 << 14;
 
+// An outlier is kOutlierGap reaches from the middle, and the mean is within one
+// reach of the middle.
+constexpr double kOutlierReaches = kOutlierGap - 1;
+// A provisional scale extends at least this far, and otherwise to its reach.
+constexpr double kProvisionalDeviations = 2;
+
+// DeepFM adds a term for each pair of a list's items, and their embeddings all
+// move in the same step. Short lists, such as a movie's genres, stay whole.
+constexpr size_t kItemSumMax = 8;
+
 float SignedLog(float x) { return std::copysign(std::log1p(std::abs(x)), x); }
 
 }  // namespace
@@ -37,6 +48,8 @@ FeatureScaler::FeatureScaler(const ExampleFormat& format)
       numeric_fields_(format.numeric_fields()),
       center_(format.csv()),
       limits_outliers_(format.limits_outliers()),
+      records_reach_(format.records_reach()),
+      limits_lists_(format.limits_lists()),
       logarithms_(scaling_ == Scaling::kLog ? kTabulatedCounts : 0) {
   for (size_t i = 0; i < logarithms_.size(); ++i) logarithms_[i] = SignedLog(i);
 }
@@ -63,13 +76,38 @@ void FeatureScaler::ObserveWeight(bool is_positive, double weight) {
 
 void FeatureScaler::Finish() {
   for (const auto& [key, bins] : std::exchange(binned_, {})) {
-    moments_[key] = bins.ComputeWithoutOutliers();
+    ordinary_[key] = bins.ComputeWithoutOutliers();
+    moments_[key] = ordinary_[key].moments;
+  }
+  if (!is_kept_) {
+    const Moments labels = label_moments();
+    applied_ = {};
+    applied_.label = {labels.mean, labels.squares > 0 ? labels.deviation() : 1};
+  }
+  ApplyObserved();
+}
+
+void FeatureScaler::Keep(ScalingStatistics statistics) {
+  applied_ = std::move(statistics);
+  is_kept_ = true;
+  ApplyObserved();
+}
+
+void FeatureScaler::ApplyObserved() {
+  for (const auto& [key, moments] : moments_) {
+    if (!IsFeatureKey(key)) continue;
+    if (records_reach_ && !IsTime(key)) {
+      applied_.Extend(key, ordinary_.at(key));
+    } else if (moments.squares > 0) {
+      applied_.features.insert({key, {moments.mean, moments.deviation()}});
+    }
   }
 }
 
 void FeatureScaler::Clear() {
   moments_.clear();
   binned_.clear();
+  ordinary_.clear();
 }
 
 std::string FeatureScaler::Encode() const {
@@ -111,21 +149,9 @@ absl::Status FeatureScaler::Merge(absl::string_view encoded) {
 }
 
 ScalingStatistics FeatureScaler::ComputeStatistics() const {
-  ScalingStatistics statistics = kept_.value_or(ScalingStatistics());
-  statistics.label = label();
+  ScalingStatistics statistics = applied_;
   MergeProfiles(columns_, statistics.columns);
-  for (const auto& [key, moments] : moments_) {
-    if (!IsFeatureKey(key)) continue;
-    if (const auto found = Find(key)) statistics.features[key] = *found;
-  }
   return statistics;
-}
-
-Standardizer FeatureScaler::label() const {
-  if (kept_.has_value()) return kept_->label;
-  const auto found = moments_.find(kLabelMomentsKey);
-  if (found == moments_.end()) return {};
-  return Find(kLabelMomentsKey).value_or(Standardizer{found->second.mean, 1});
 }
 
 Moments FeatureScaler::MomentsOf(uint64_t key) const {
@@ -168,18 +194,8 @@ void FeatureScaler::AppendScaled(absl::Span<const Feature> features,
   ScaleExample(out.offsets.size() - 2, out);
 }
 
-std::optional<Standardizer> FeatureScaler::Find(uint64_t key) const {
-  if (kept_.has_value()) {
-    const auto found = kept_->features.find(key);
-    if (found != kept_->features.end()) return found->second;
-  }
-  const auto found = moments_.find(key);
-  if (found == moments_.end() || found->second.squares == 0) return {};
-  const auto& [count, mean, squares] = found->second;
-  return Standardizer{mean, std::sqrt(squares / count)};
-}
-
 void FeatureScaler::ScaleExample(size_t example, SparseFeatures& sparse) const {
+  if (limits_lists_) LimitLists(example, sparse);
   if (scaling_ == Scaling::kNone) return;
   // The loops use local copies of members, which then stay in registers.
   const size_t end = sparse.offsets[example + 1];
@@ -189,18 +205,7 @@ void FeatureScaler::ScaleExample(size_t example, SparseFeatures& sparse) const {
   size_t i = sparse.offsets[example];
   if (scaling_ == Scaling::kStandard) {
     for (; i < end && fields[i] < numeric; ++i) {
-      const std::optional<Standardizer> standardizer = Find(sparse.keys[i]);
-      values[i] = standardizer.has_value() ? standardizer->Apply(values[i]) : 0;
-      // This spares most values the search for their profile.
-      if (!limits_outliers_ || std::abs(values[i]) <= kNearTimeDeviations) {
-        continue;
-      }
-      const bool is_time =
-          IsTimeColumn(columns_, sparse.keys[i]) ||
-          (kept_.has_value() && IsTimeColumn(kept_->columns, sparse.keys[i]));
-      constexpr float kLimit = Standardizer::kDeviationsMax;
-      values[i] = is_time ? FadeDistantTime(values[i])
-                          : std::clamp(values[i], -kLimit, kLimit);
+      Standardize(sparse.keys[i], values[i]);
     }
     return;
   }
@@ -212,6 +217,54 @@ void FeatureScaler::ScaleExample(size_t example, SparseFeatures& sparse) const {
     values[i] =
         count == size ? std::copysign(logarithms[count], x) : SignedLog(x);
   }
+}
+
+void FeatureScaler::Standardize(uint64_t& key, float& value) const {
+  const auto scale = applied_.features.find(key);
+  value = scale != applied_.features.end() ? scale->second.Apply(value) : 0;
+  // This spares most values the further searches.
+  static_assert(kNearTimeDeviations <= kProvisionalDeviations);
+  if (!limits_outliers_ || std::abs(value) <= kNearTimeDeviations) return;
+  if (IsTime(key)) {
+    value = FadeDistantTime(value);
+    return;
+  }
+  double limit = Standardizer::kDeviationsMax;
+  if (const auto it = applied_.reaches.find(key);
+      it != applied_.reaches.end()) {
+    const double reach = it->second / scale->second.deviation;
+    if (std::abs(value) > kOutlierReaches * reach) {
+      // As a category, a sentinel leaves the column's weight to the numbers.
+      key = value > 0 ? key + 1 : key - 1;
+      value = 1;
+      return;
+    }
+    if (applied_.provisional.contains(key)) {
+      limit = std::clamp(reach, kProvisionalDeviations, limit);
+    }
+  }
+  value = static_cast<float>(std::clamp<double>(value, -limit, limit));
+}
+
+// Only a multi-valued field can have several features.
+void FeatureScaler::LimitLists(size_t example, SparseFeatures& sparse) const {
+  const size_t end = sparse.offsets[example + 1];
+  for (size_t first = sparse.offsets[example]; first < end;) {
+    size_t items = 1;
+    while (first + items < end &&
+           sparse.fields[first + items] == sparse.fields[first]) {
+      ++items;
+    }
+    if (items > kItemSumMax) {
+      std::fill_n(&sparse.values[first], items,
+                  static_cast<float>(kItemSumMax) / static_cast<float>(items));
+    }
+    first += items;
+  }
+}
+
+bool FeatureScaler::IsTime(uint64_t key) const {
+  return IsTimeColumn(columns_, key) || IsTimeColumn(applied_.columns, key);
 }
 
 }  // namespace paramo

@@ -5,7 +5,6 @@
 #include <cstdint>
 #include <optional>
 #include <string>
-#include <utility>
 #include <vector>
 
 #include "absl/container/flat_hash_map.h"
@@ -16,31 +15,9 @@
 #include "common/features/column_profile.h"
 #include "common/features/example.h"
 #include "common/features/moments.h"
+#include "common/features/scaling_statistics.h"
 
 namespace paramo {
-
-// The model sees (x - mean) / deviation instead of x.
-struct Standardizer {
-  // By Chebyshev's inequality, at most 1/16 of the training data is that far.
-  static constexpr int kFarDeviations = 4;
-  // With ExampleFormat::limits_outliers, no feature is farther than this.
-  static constexpr int kDeviationsMax = 10;
-
-  double mean = 0;
-  double deviation = 1;  // above 0
-
-  float Apply(float x) const {
-    return static_cast<float>((x - mean) / deviation);
-  }
-  double Invert(float x) const { return x * deviation + mean; }
-};
-
-struct ScalingStatistics {
-  // By key, for Scaling::kStandard. Other numeric features become 0.
-  absl::flat_hash_map<uint64_t, Standardizer> features;
-  Standardizer label;           // of a regression
-  ColumnProfiles columns = {};  // of all runs that recorded them
-};
 
 // Threads: const methods from any, once the statistics are complete.
 class FeatureScaler {
@@ -77,11 +54,12 @@ class FeatureScaler {
 
   void Clear();
 
-  // Prefers the statistics of a trained model to the observed ones.
-  void Keep(ScalingStatistics statistics) { kept_ = std::move(statistics); }
+  // Prefers the statistics of a trained model to the observed ones, which only
+  // extend them.
+  void Keep(ScalingStatistics statistics);
 
   ScalingStatistics ComputeStatistics() const;
-  Standardizer label() const;
+  Standardizer label() const { return applied_.label; }
 
   // How many values of a standardized feature were observed.
   double count(uint64_t key) const;
@@ -96,7 +74,8 @@ class FeatureScaler {
   // The sum of what ObserveWeight got for a class.
   double class_weight(bool is_positive) const;
 
-  // Scales one example in place. Its numeric features must come first.
+  // Scales one example in place, and may change the keys of its numeric
+  // features. Its features must be in the order of their fields.
   void ScaleExample(size_t example, SparseFeatures& sparse) const;
 
   // Appends one such example to `out`.
@@ -105,7 +84,10 @@ class FeatureScaler {
 
  private:
   Moments MomentsOf(uint64_t key) const;
-  std::optional<Standardizer> Find(uint64_t key) const;
+  void ApplyObserved();
+  void Standardize(uint64_t& key, float& value) const;
+  void LimitLists(size_t example, SparseFeatures& sparse) const;
+  bool IsTime(uint64_t key) const;
 
   const Scaling scaling_;
   const size_t numeric_fields_;
@@ -113,12 +95,16 @@ class FeatureScaler {
   // meaning.
   const bool center_;
   const bool limits_outliers_;
+  const bool records_reach_;
+  const bool limits_lists_;
   std::vector<float> logarithms_;  // of small counts, for Scaling::kLog
   absl::flat_hash_map<uint64_t, Moments> moments_;
   // With limits_outliers_, Finish derives the features' moments from these.
   absl::flat_hash_map<uint64_t, BinnedMoments> binned_;
+  absl::flat_hash_map<uint64_t, OrdinaryValues> ordinary_;  // set by Finish
   ColumnProfiles columns_;
-  std::optional<ScalingStatistics> kept_;
+  ScalingStatistics applied_;  // set by Finish and Keep; lacks columns_
+  bool is_kept_ = false;
 };
 
 }  // namespace paramo

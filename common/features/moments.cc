@@ -13,8 +13,6 @@ namespace {
 constexpr int kMantissaBits = 23;
 constexpr size_t kMomentBins = size_t{1} << (32 - kMantissaBits);
 
-// An outlier is this many times as far from the middle as the other values.
-constexpr double kOutlierGap = 10;
 // Outliers are a minority with few magnitudes. Otherwise they are the column's
 // values, as are the amounts in a column that is mostly 0.
 constexpr double kOutlierShareMax = 0.25;
@@ -64,7 +62,7 @@ std::vector<Moments> BinnedMoments::ListBins() const {
   return used;
 }
 
-Moments BinnedMoments::ComputeWithoutOutliers() const {
+OrdinaryValues BinnedMoments::ComputeWithoutOutliers() const {
   std::vector<Moments> bins = ListBins();
   double count = 0;
   for (const Moments& bin : bins) count += bin.count;
@@ -73,18 +71,21 @@ Moments BinnedMoments::ComputeWithoutOutliers() const {
     return std::abs(bin.mean - middle);
   };
   std::ranges::stable_sort(bins, {}, distance);
-  Moments kept = bins.front();
-  for (size_t next = 1; next < bins.size(); ++next) {
-    const double reach = std::max(distance(bins[next - 1]), kept.deviation());
-    const bool has_gap =
-        reach > 0 && distance(bins[next]) > kOutlierGap * reach;
+  Moments kept;
+  double reach = 0;
+  double equal = 0;  // the largest count of a bin that has only one value
+  for (size_t next = 0; next < bins.size(); ++next) {
+    const Moments& bin = bins[next];
+    const bool has_gap = reach > 0 && distance(bin) > kOutlierGap * reach;
     if (has_gap && bins.size() - next <= kOutlierBinsMax &&
         count - kept.count <= kOutlierShareMax * count) {
       break;
     }
-    kept.Merge(bins[next]);
+    kept.Merge(bin);
+    reach = std::max(distance(bin), kept.deviation());
+    if (bin.squares == 0) equal = std::max(equal, bin.count);
   }
-  return kept;
+  return {kept, reach, kept.count - equal};
 }
 
 Moments& BinnedMoments::BinOf(float x) {

@@ -19,6 +19,17 @@ struct Moments {
   double squares = 0;  // sum of squared differences from the mean
 };
 
+// The values of a column, without its outliers.
+struct OrdinaryValues {
+  Moments moments;
+  // About how far the farthest values are from the middle. An outlier is over
+  // kOutlierGap times as far.
+  double reach = 0;
+  // Their number without one value that many of them have, such as 0.
+  double varied = 0;
+};
+inline constexpr double kOutlierGap = 10;
+
 // Keeps the moments of each sign and power of two apart. Parts of the data can
 // then be merged before anything is called an outlier.
 class BinnedMoments {
@@ -33,7 +44,7 @@ class BinnedMoments {
   // Leaves out the values that a wide gap separates from the others, as it does
   // a sentinel such as 2147483647 or -999. A long tail has no such gap.
   // Requires at least one value.
-  Moments ComputeWithoutOutliers() const;
+  OrdinaryValues ComputeWithoutOutliers() const;
 
  private:
   Moments& BinOf(float x);

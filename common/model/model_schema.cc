@@ -26,6 +26,7 @@ namespace {
 using Json = nlohmann::json;
 using DateOrders = decltype(ExampleFormat::dates);
 using Standardizers = decltype(ScalingStatistics::features);
+using NumbersByKey = decltype(ScalingStatistics::reaches);
 
 constexpr int kSchemaVersion = 1;
 constexpr std::array kScalingNames = {"none", "log", "standard"};
@@ -75,6 +76,8 @@ void ForEachEntry(Schema& schema, Visit visit) {
   visit("model.joined", schema.model.is_joined, kOptional);
   visit("job_version", schema.job_version, kOptional);
   visit("profiles", schema.statistics.columns, kOptional);
+  visit("reaches", schema.statistics.reaches, kOptional);
+  visit("provisional", schema.statistics.provisional, kOptional);
   visit("data.dates", format.dates, kOptional);
   visit("data.states_quote", format.stated.quote, kOptional);
   visit("data.states_decimal", format.stated.decimal, kOptional);
@@ -108,6 +111,9 @@ Json ToJson(const Standardizers& features) {
     rows.push_back({key, scale.mean, scale.deviation});
   }
   return rows;
+}
+Json ToJson(const NumbersByKey& numbers) {
+  return std::map<uint64_t, double>(numbers.begin(), numbers.end());
 }
 Json ToJson(const ColumnProfiles& profiles) {
   Json rows = Json::array();
@@ -185,6 +191,14 @@ bool FromJson(const Json& json, Standardizers& out) {
                   out[key].deviation > 0;
          });
 }
+bool FromJson(const Json& json, NumbersByKey& out) {
+  return json.is_array() &&
+         std::all_of(json.begin(), json.end(), [&](const Json& row) {
+           uint64_t key = 0;
+           return row.is_array() && row.size() == 2 && FromJson(row[0], key) &&
+                  FromJson(row[1], out[key]);
+         });
+}
 bool FromJson(const Json& row, ColumnProfile& out) {
   if (!FromJson(row[1], out.traits)) return false;
   if (row.size() == 2) return true;
@@ -260,6 +274,9 @@ const char* FindInvalidEntry(const ModelSchema& schema) {
   if (format.key_version < 1) return "key_version";
   if (format.reading_version < 1) return "reading_version";
   if (schema.statistics.label.deviation <= 0) return "label.deviation";
+  for (const auto& [key, reach] : schema.statistics.reaches) {
+    if (reach <= 0) return "reaches";
+  }
   const auto is_share = [](float x) { return x >= 0 && x <= 1; };
   const bool complete =
       schema.unseen.empty() || schema.unseen.size() == format.fields();
@@ -290,6 +307,8 @@ std::string EncodeSchema(const ModelSchema& schema) {
   if (schema.job_version == 1) json.erase("job_version");
   if (!schema.model.is_joined) json.erase("model.joined");
   if (schema.statistics.columns.empty()) json.erase("profiles");
+  if (schema.statistics.reaches.empty()) json.erase("reaches");
+  if (schema.statistics.provisional.empty()) json.erase("provisional");
   const ExampleFormat& format = schema.format;
   if (format.dates.empty()) json.erase("data.dates");
   if (!format.stated.quote) json.erase("data.states_quote");
@@ -323,6 +342,7 @@ absl::StatusOr<ModelSchema> DecodeSchema(absl::string_view text) {
         "the model was written by a later release; upgrade paramo-worker");
   }
   schema.format.regression = task == "regression";
+  schema.format.has_embeddings = schema.model.kind->has_embeddings;
   schema.model.fields = schema.format.fields();
   if (invalid == nullptr) invalid = FindInvalidEntry(schema);
   if (invalid == nullptr) return schema;

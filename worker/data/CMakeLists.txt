@@ -14,13 +14,13 @@ paramo_library(worker/data
     formats/csv_row.cc formats/debgraph.cc
     formats/idx_dataset.cc formats/text_encoding.cc formats/text_pieces.cc
     formats/libsvm.cc formats/parquet.cc formats/row_report.cc
-    formats/grouped_numbers.cc formats/text_examples.cc formats/total_rows.cc
+    formats/grouped_numbers.cc formats/text_examples.cc
     formats/csv_splitter.cc formats/label_check.cc formats/other_separators.cc
     shares/batch_plan.cc shares/block_cache.cc shares/block_order.cc
     shares/partition.cc shares/share_layout.cc shares/shared_data.cc
-    shares/survey_records.cc
+    shares/shared_matches.cc shares/survey_records.cc
     split/row_census.cc split/row_hashes.cc split/row_overlap.cc split/row_split.cc
-    split/training_summary.cc
+    split/test_matches.cc split/training_summary.cc
     uses/key_counter.cc uses/uses_index.cc
   DEPS paramo::common_base paramo::common_text paramo::common_clock absl::status
        absl::statusor absl::span absl::flat_hash_map absl::cleanup paramo::common_threads

@@ -13,12 +13,10 @@
 #include "worker/data/files/example_files.h"
 #include "worker/data/label_set.h"
 #include "worker/data/phase_progress.h"
-#include "worker/data/split/row_overlap.h"
+#include "worker/data/split/test_matches.h"
 
 namespace paramo {
 namespace {
-
-constexpr size_t kHashBytesInMemory = size_t{1} << 20;
 
 // Some of the examples of a store, kept as runs of consecutive ones.
 class StoreSubset final : public StoredDataset {
@@ -96,7 +94,7 @@ class WholeData {
       AddToFingerprint(example, label, format_, fingerprint_);
       rows.back().Add(example.row);
       if (tests.empty()) return absl::OkStatus();
-      return hashes_.Append(&example.row.labelled, sizeof(uint64_t));
+      return identities_.Append(example.row);
     };
     const size_t needed = paths_.one_site || format_.earlier ? 1 : 2;
     BadRowGuard guard(format_.max_bad_rows, blocks_);
@@ -115,9 +113,11 @@ class WholeData {
     }
     loader.FinishPhase();
     PARAMO_RETURN_IF_ERROR(CountBadRows());
-    PARAMO_RETURN_IF_ERROR(CheckOverlap(train_blocks, rows));
+    const double chance = EstimateChance(rows.front().labelled, format_);
     split_ = RowSplit(format_, blocks_, train_blocks, std::move(rows));
-    return split_.refusal();
+    PARAMO_RETURN_IF_ERROR(split_.refusal());
+    return tests.empty() ? absl::OkStatus()
+                         : FindTrainedTestRows(train_blocks, chance);
   }
 
   absl::StatusOr<LabelledData> Divide() {
@@ -138,7 +138,7 @@ class WholeData {
           train->Add(first + place);
           positives += example.label.id;
           ObserveExample(example, format_, *scaler_);
-        } else if (split_.HoldsOut(block, place)) {
+        } else if (split_.HoldsOut(block, place) && !IsLeftOut(first + place)) {
           test->Add(first + place);
           test_positives += example.label.id;
         }
@@ -155,8 +155,9 @@ class WholeData {
     scaler_->Finish();
     const ClassCounts counts = {train->examples(), positives};
     if (!paths_.one_site) {
-      PARAMO_RETURN_IF_ERROR(CheckSplit(
-          counts, {test->examples(), test_positives}, paths_, format_));
+      PARAMO_RETURN_IF_ERROR(CheckSplit(counts,
+                                        {test->examples(), test_positives},
+                                        paths_, format_, !is_trained_.empty()));
     }
     return LabelledData{std::move(train),
                         std::move(test),
@@ -177,25 +178,17 @@ class WholeData {
     return absl::OkStatus();
   }
 
-  // RowSplit compares only samples, which miss a small overlap. After a warning
-  // here, it gets none of the test data, so that it does not warn again.
-  absl::Status CheckOverlap(size_t train_blocks,
-                            std::vector<BlockRows>& rows) const {
-    if (train_blocks == rows.size()) return absl::OkStatus();
-    uint64_t training = 0;
-    for (size_t b = 0; b < train_blocks; ++b) training += rows[b].totals.rows;
-    PARAMO_ASSIGN_OR_RETURN(const RowOverlap overlap,
-                            CompareTestRows(hashes_, training));
-    if (overlap.Exceeds(EstimateChance(rows.front().labelled, format_))) {
-      WarnOfOverlap(overlap, "the training data");
-      for (size_t b = train_blocks; b < rows.size(); ++b) rows[b].labelled = {};
-    } else if (overlap.found > 0) {
-      LogInfo(
-          "%.0f of %.0f compared test rows equal a training row, which chance "
-          "can explain",
-          overlap.found, overlap.compared);
-    }
+  absl::Status FindTrainedTestRows(size_t train_blocks, double chance) {
+    for (size_t b = 0; b < train_blocks; ++b) first_test_row_ += split_.rows(b);
+    PARAMO_ASSIGN_OR_RETURN(TestOverlap overlap,
+                            CompareTestRows(identities_, first_test_row_));
+    is_trained_ = ChooseTrainedTestRows(std::move(overlap), chance, format_);
     return absl::OkStatus();
+  }
+
+  // `row` is a held-out row of the store.
+  bool IsLeftOut(uint64_t row) const {
+    return !is_trained_.empty() && is_trained_[row - first_test_row_];
   }
 
   const DataPaths& paths_;
@@ -207,7 +200,9 @@ class WholeData {
       paths_.cache_dir, format_, scaler_, paths_.threads);
   LabelSet labels_{format_};
   std::vector<DataBlock> blocks_;
-  SpillBuffer hashes_{paths_.cache_dir, kHashBytesInMemory};  // of all rows
+  RowIdentities identities_{paths_.cache_dir};  // with a test file, of all rows
+  uint64_t first_test_row_ = 0;
+  std::vector<bool> is_trained_;       // by test row; may be empty
   std::vector<BlockBadRows> skipped_;  // by block that has been read
   BadRowCounts bad_rows_;
   RowSplit split_;
@@ -258,9 +253,10 @@ LabelTotals SumUpLabels(ClassCounts train, const FeatureScaler& scaler,
 }
 
 absl::Status CheckSplit(ClassCounts train, ClassCounts held_out,
-                        const DataPaths& paths, const ExampleFormat& format) {
+                        const DataPaths& paths, const ExampleFormat& format,
+                        bool has_left_out) {
   if (train.examples == 0 ||
-      (held_out.examples == 0 && !paths.test_file.empty())) {
+      (held_out.examples == 0 && !paths.test_file.empty() && !has_left_out)) {
     return absl::InvalidArgumentError(
         (train.examples == 0 ? paths.file : paths.test_file) +
         ": holds 0 examples");

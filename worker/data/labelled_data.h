@@ -61,11 +61,12 @@ void ObserveExample(const StoredExample& example, const ExampleFormat& format,
 LabelTotals SumUpLabels(ClassCounts train, const FeatureScaler& scaler,
                         const ExampleFormat& format);
 
-// Logs the counts.
+// Logs the counts. `has_left_out` says whether test rows were trained.
 // Errors: INVALID_ARGUMENT if the training or test files are empty, or a new
 //         classifier's training data lacks a class.
 absl::Status CheckSplit(ClassCounts train, ClassCounts held_out,
-                        const DataPaths& paths, const ExampleFormat& format);
+                        const DataPaths& paths, const ExampleFormat& format,
+                        bool has_left_out = false);
 
 // Reads each file once.
 // Errors: those of CheckSplit, ReadBlock, LabelSet and ExampleStore.

@@ -281,6 +281,7 @@ void ReadFeatureModel(YamlMap& model, JobFile& job) {
 
 absl::Status SetFieldCount(JobFile& job) {
   if (!job.kind().has_layers) return absl::OkStatus();
+  job.example_format.has_embeddings = job.kind().has_embeddings;
   job.feature_model.fields = job.example_format.fields();
   const std::vector<size_t> layers = job.feature_model.Layers();
   for (size_t i = 1; i < layers.size(); ++i) {

@@ -88,6 +88,7 @@ struct JobFile {
   std::map<std::string, double> rule_params;  // what the file sets
   // Set for a stored model whose ftrl state has the scale of version 1.
   bool ftrl_takes_means = false;
+  bool tapers = false;  // see worker/model/taper.h
   Clipping clipping;
   Schedule schedule;
   Averaging averaging;

@@ -71,6 +71,7 @@ void ReadSchedule(YamlMap& map, Schedule& schedule) {
 // rare clicks (docs/reference/benchmarks.md#defaults). The tables of stored
 // models have these values, so a change would refuse those models.
 void SetDefaultOptimizer(JobFile& job) {
+  job.tapers = true;
   if (!job.kind().has_layers) {
     job.rule = "ftrl";
     job.rule_params = {{"lr", 0.25}};
@@ -85,6 +86,10 @@ void SetDefaultOptimizer(JobFile& job) {
 
 void ReadOptimizer(YamlMap& optimizer, JobFile& job) {
   if (optimizer.Find("rule") != nullptr) job.rule_params.clear();
+  if (optimizer.Find("rule") != nullptr ||
+      optimizer.Find("schedule") != nullptr) {
+    job.tapers = false;
+  }
   optimizer.Choice("rule", job.rule, ListOfferedRules());
   if (!job.continues()) optimizer.Required();
   optimizer.Map("clipping",

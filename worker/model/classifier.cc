@@ -45,10 +45,14 @@ class Classifier final : public SparseModel {
 
   double Gradients(const Batch& batch, const SparseStep& step, ConstRows rows,
                    MutableRows gradients) override {
+    taper_factor_ = taper_ ? taper_->ComputeFactor(batch) : 1;
     double loss = model_->Gradients(ViewOf(batch), step, rows, gradients);
     if (data_.l2 > 0) {
       AddPenalty(data_, tables_, batch, step, std::exchange(uses_, {}), rows,
                  gradients);
+    }
+    if (taper_ && taper_factor_ < 1) {
+      taper_->Apply(taper_factor_, tables_, batch, step, gradients);
     }
     const double weight =
         batch.weights.empty()
@@ -100,9 +104,12 @@ class Classifier final : public SparseModel {
     return result->loss_in_parts;
   }
 
-  // With a penalty, no gradient is final before Gradients returns.
+  // With a penalty or a taper, no gradient is final before Gradients returns.
   void SetGradientListener(GradientListener listener) override {
-    if (data_.l2 == 0) model_->SetGradientListener(std::move(listener));
+    if (data_.l2 > 0) return;
+    model_->SetGradientListener([this, notify = std::move(listener)](size_t t) {
+      if (notify && taper_factor_ == 1) notify(t);
+    });
   }
 
  private:
@@ -186,6 +193,8 @@ class Classifier final : public SparseModel {
   const std::unique_ptr<FeatureModel> model_;
   const ClassifierData data_;
   const std::vector<SparseTable> tables_;
+  std::optional<Taper> taper_ = data_.taper;
+  float taper_factor_ = 1;  // of the latest call of Gradients
   double recent_loss_ = 0;  // moving average over about ten steps
   bool warned_ = false;
   bool warned_of_zeros_ = false;

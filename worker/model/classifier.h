@@ -13,6 +13,7 @@
 #include "worker/data/files/run_files.h"
 #include "worker/model/key_totals.h"
 #include "worker/model/sparse_model.h"
+#include "worker/model/taper.h"
 
 namespace paramo {
 
@@ -31,6 +32,7 @@ struct ClassifierData {
   const KeyTotals* totals = nullptr;
   std::optional<double> mean_label = {};  // of `train`
   std::string cache_dir = "/var/tmp";     // for the scores of `held_out`
+  std::optional<Taper> taper = {};
 };
 
 // The model reads Batch::sparse, and logs a warning if large feature values

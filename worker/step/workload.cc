@@ -1,5 +1,6 @@
 #include "worker/step/workload.h"
 
+#include <optional>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -51,6 +52,11 @@ absl::Status OpenIdx(Workload& work) {
   return absl::OkStatus();
 }
 
+std::optional<Taper> TaperOf(const Workload& work) {
+  if (!work.job.tapers) return std::nullopt;
+  return Taper(work.job.Plan(work.train->examples()), work.job.replicas());
+}
+
 ClassifierData ClassifierDataOf(const Workload& work) {
   const JobFile& job = work.job;
   std::vector<uint64_t> seeds(job.feature_model.Tables().size());
@@ -65,7 +71,8 @@ ClassifierData ClassifierDataOf(const Workload& work) {
           .seeds = std::move(seeds),
           .totals = work.totals.get(),
           .mean_label = work.train_labels.mean,
-          .cache_dir = job.cache_dir};
+          .cache_dir = job.cache_dir,
+          .taper = TaperOf(work)};
 }
 
 // Only a date fades on later days (time_columns.h). A time that is written as a
@@ -94,6 +101,12 @@ absl::Status CheckNoTimeAsNumber(const ScalingStatistics& statistics,
 
 absl::Status AddClassifier(LabelledData data, Workload& work) {
   const JobFile& job = work.job;
+  if (job.release.is_set() && !job.test_file.empty() &&
+      data.held_out->examples() == 0) {
+    return absl::InvalidArgumentError(
+        "all rows of data.test_file are also in the training data, so the gate "
+        "could not judge this day; name a test file with other rows");
+  }
   work.train = std::move(data.train);
   work.test = std::move(data.held_out);
   work.examples_fingerprint = data.fingerprint;
@@ -175,12 +188,15 @@ absl::Status OpenGraph(Workload& work) {
 
 }  // namespace
 
-absl::StatusOr<Workload> OpenWorkload(JobFile job, const DeviceChoice& device) {
+absl::StatusOr<Workload> OpenWorkload(
+    JobFile job, const DeviceChoice& device,
+    const std::function<absl::Status(const Workload&)>& adopt) {
   PARAMO_ASSIGN_OR_RETURN(Workload work, ListWorkload(std::move(job), device));
   if (work.shares != nullptr) {
     PARAMO_RETURN_IF_ERROR(
         SurveyWorkload(work, LocalExchange(work.job.workers)));
   }
+  if (adopt) PARAMO_RETURN_IF_ERROR(adopt(work));
   if (work.job.l2 > 0) {
     PARAMO_ASSIGN_OR_RETURN(*work.totals, CountKeyTotals(*work.train));
   }

@@ -1,6 +1,7 @@
 // What a job file names, opened: data sets and model.
 #pragma once
 
+#include <functional>
 #include <memory>
 #include <string>
 #include <utility>
@@ -47,7 +48,7 @@ struct Workload {
   SplitRule split = SplitRule::kOrder;
   RunFiles files;
   std::vector<std::pair<std::string, double>> bad_rows;  // by output key
-  std::shared_ptr<FeatureScaler> scaler;  // fitted on `train`
+  std::shared_ptr<FeatureScaler> scaler;                 // fitted on `train`
   // Only OpenWorkload fills this. On the heap, because `sparse` borrows it.
   std::unique_ptr<KeyTotals> totals = std::make_unique<KeyTotals>();
   std::unique_ptr<const PackageGraph> graph;
@@ -57,12 +58,14 @@ struct Workload {
   std::shared_ptr<SharedData> shares;
 };
 
-// Reads the job's data, and logs what it found.
+// Reads the job's data, and logs what it found. `adopt` may change the scaler
+// before the keys are counted.
 // Errors: of DeviceGroup::Open and the readers of the data;
 //         INVALID_ARGUMENT when the model's layers do not fit the data, or all
 //         training examples of a new model have one label.
-absl::StatusOr<Workload> OpenWorkload(JobFile job,
-                                      const DeviceChoice& device = {});
+absl::StatusOr<Workload> OpenWorkload(
+    JobFile job, const DeviceChoice& device = {},
+    const std::function<absl::Status(const Workload&)>& adopt = {});
 
 // The same for a worker of a cluster. If the result has `shares`, it has no
 // data sets and no model until SurveyWorkload succeeds.
@@ -74,8 +77,9 @@ enum class SummaryKeys { kListed, kInRows };
 
 // Returns the encoded summary of a classifier that ends with `rows`.
 // Errors: those of `rows`.
-absl::StatusOr<std::string> ComputeTrainingSummary(
-    const Workload& work, const RowSource& rows,
-    const Evaluation& evaluation, SummaryKeys keys);
+absl::StatusOr<std::string> ComputeTrainingSummary(const Workload& work,
+                                                   const RowSource& rows,
+                                                   const Evaluation& evaluation,
+                                                   SummaryKeys keys);
 
 }  // namespace paramo

@@ -200,12 +200,15 @@ def test_odd_days_give_warnings():
         (frame.assign(price=np.nan), {}, "values of column `price` are miss"),
         (frame.assign(y=True), {}, "has no AUC"),
         (frame[:2], {}, "has no AUC"),
-        (frame, {"test_file": ["c", "a"]}, "trained on the test file a"),
     ]:
         changed.to_csv("today", index=False)
         write_job(data | {"file": "today"} | more)
         log = train("--load-weights=first.npz")
         assert re.search(warning, log) if warning else "\nW" not in log
+    frame.to_csv("today", index=False)
+    write_job(data | {"file": "today", "test_file": ["c", "a"]})
+    log = train("--load-weights=first.npz", status=1)
+    assert "an earlier run trained on the test file a" in log
     write_job(data | {"file": "today", "test_file": ["c", "b"]})
     log = train("--load-weights=first.npz", status=1)
     assert "the test file b has the same rows as today" in log
@@ -217,7 +220,7 @@ def test_a_file_that_does_not_fit_is_refused():
     write_job({"file": "a"})
     train()
     arrays = dict(np.load("m.npz"))
-    schema = json.loads(arrays["schema"].tobytes()) | {"reading_version": 4}
+    schema = json.loads(arrays["schema"].tobytes()) | {"reading_version": 5}
     later = np.frombuffer(json.dumps(schema).encode(), np.uint8)
     for change, message in [
         ({"history": arrays["history"][:-3]}, "summary is damaged"),

@@ -292,11 +292,8 @@ def test_training_rows_in_a_test_file_are_reported(workers):
     write("0.csv", first.assign(note="x" * 500))  # large enough for shares
     write("1.csv", second)
     mixed = [fresh[:700], first[:300]]
-    assert "inflates" not in log("0.csv", [fresh])
-    pattern = r"(\d+) of (\d+) compared test rows are also in the training"
-    [(found, compared)] = re.findall(pattern, log("0.csv", mixed))
-    error = 0 if workers == 1 else 0.1
-    assert int(found) / int(compared) == pytest.approx(0.3, abs=error)
+    assert "are also in" not in log("0.csv", [fresh])
+    assert "300 of 1000 test rows are also in" in log("0.csv", mixed)
     assert "data of earlier runs" in log("1.csv", mixed, "--load-weights=m.npz")
     assert "inflates" not in log("1.csv", [fresh], "--load-weights=m.npz")
 
@@ -311,7 +308,7 @@ def test_rows_that_are_equal_by_chance_are_no_overlap(columns):
             data | {"file": "day.csv"}, model={"kind": "logistic", "l2": 3}
         )
         log = train(*["--load-weights=m.npz"] * (day > 0))
-        assert not re.search("inflates|count again", log)
+        assert not re.search("are also in|count again", log)
 
 
 @pytest.mark.parametrize("workers", [1, 2])
@@ -330,7 +327,7 @@ def test_the_next_day_of_a_timetable_is_no_overlap(workers):
         data = CSV | {"file": f"{file}.csv", "test_file": "test.csv"}
         write_job(data, workers=workers, model={"kind": "logistic", "l2": 30})
         log = train(*["--load-weights=m.npz"] * (file != "history"))
-        assert not re.search("inflates|count again", log)
+        assert not re.search("are also in|count again", log)
 
 
 def test_a_window_in_one_file_warns_that_rows_count_again():

@@ -176,18 +176,11 @@ def test_a_test_file_in_the_training_folder_is_left_out():
     assert "test files are never trained" in train(status=1)
 
 
-@pytest.mark.parametrize("workers", [1, 2])
-def test_a_row_of_totals_is_refused(workers):
-    rows = [f"c{i % 5},{i % 7},{'x' * 1200}\n" for i in range(1000)]
-    rows[500] = "total,3,\n"  # only a category
-    model = {"kind": "logistic", "task": "regression"}
-    write({"categorical": "ad"}, model=model, workers=workers)
-    Path("a.csv").write_text("ad,y,note\n" + "".join(rows))
-    train()
-    total = sum(int(row.split(",")[1]) for row in rows)
-    with Path("a.csv").open("a") as file:
-        file.write(f"Total,{total},\n")
-    assert "a.csv:1002: the row holds the totals" in train(status=1)
+def test_counts_that_equal_the_sums_above_them_are_trained():
+    rows = "0,a,1,1\n" * 5 + "1,,5,5\n" + "1,a,1,1\n" * 9 + "0,,19,19\n"
+    Path("a.csv").write_text("y,ad,week,month\n" + rows)
+    write({"categorical": "ad", "numeric": ["week", "month"]})
+    assert "totals" not in train()
 
 
 def test_points_that_may_separate_thousands_need_a_decimal_mark():

@@ -293,7 +293,7 @@ def test_zstd_with_the_longest_window_is_read():
 
 @pytest.mark.parametrize(
     ("last", "warns"),
-    [("Total,", True), ("Grand Total:,7", True), (",45", True), (",46", False)],
+    [("Total,", True), ("Grand Total:,7", True), (",45", False)],
 )
 def test_a_total_row_gives_a_warning(trained, last, warns):
     shutil.copy(trained / "numeric.npz", "m.npz")

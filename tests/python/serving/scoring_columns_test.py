@@ -71,6 +71,27 @@ def test_any_shared_inputs_score_as_if_they_were_repeated(
         assert len(scores(group, one | {"user": []})) == 0
 
 
+def test_outliers_and_long_lists_score_as_in_a_file(
+    cluster: Any, address: str, name: str, tmp_path: Path
+) -> None:
+    columns = {
+        "y": [i % 2 for i in range(300)],
+        "price": [-999 if i % 10 == 0 else i % 7 for i in range(300)],
+        "tags": ["|".join(map(str, range(i % 30 + 1))) for i in range(300)],
+    }
+    data = csv_data(tmp_path, columns, numeric="price", multi_valued="tags")
+    keys = {"model": DEEPFM, "optimizer": {"rule": "adagrad", "lr": 0.01}}
+    store = train(cluster, address, name, tmp_path, data, **keys)
+    long = columns["tags"][20]
+    new = {"price": ["-999", "3", "1e9"], "tags": [long] * 3}
+    file = write_csv(tmp_path / "new.csv", new)
+    out, _ = run(f"--predict={file}", f"--model={name}", f"--store={store}")
+    wanted = pytest.approx(np.array(out.split(), float), abs=1e-6)
+    with ScoringGroup(name, store) as group:
+        assert scores(group, new) == wanted
+        assert scores(group, new | {"tags": [long]}) == wanted
+
+
 def test_a_long_history_is_looked_up_once(
     cluster: Any, address: str, name: str, tmp_path: Path
 ) -> None:

@@ -12,23 +12,38 @@
 namespace paramo {
 namespace {
 
+constexpr char kTrainedTestAdvice[] =
+    "give data.test_file only rows that the model has not trained on";
+
 // Whether the data has the rows of `summary`, though perhaps in other files.
 bool HasRowsOf(const TrainingSummary& summary, const DistinctHashes& data) {
   return CompareSamples({summary.sample}, data).share() > 0.99;
 }
 
-void CheckTestRows(const ExampleFormat& format, const RunFiles& run,
-                   const DistinctHashes& test) {
-  const RowOverlap now = CompareSamples(test, run.sample);
-  if (now.Exceeds(EstimateChance(run.sample, format))) {
-    WarnOfOverlap(now, "the training data");
-  } else if (format.earlier != nullptr) {
-    const RowOverlap before =
-        CompareSamples(test, {format.earlier->summary.sample});
-    if (before.Exceeds(EstimateEarlierChance(run.sample, format))) {
-      WarnOfOverlap(before, "the data of earlier runs");
-    }
+// The summary has only a sample of the earlier rows, so the evaluation cannot
+// leave them out. Without ids, equal rows may be those of a timetable.
+absl::Status CheckEarlierTestRows(const ExampleFormat& format,
+                                  const RunFiles& run,
+                                  const DistinctHashes& test) {
+  // Rows that this run trains too are left to ChooseTrainedTestRows.
+  if (format.earlier == nullptr ||
+      CompareSamples(test, run.sample)
+          .Exceeds(EstimateChance(run.sample, format))) {
+    return absl::OkStatus();
   }
+  const RowOverlap overlap =
+      CompareSamples(test, {format.earlier->summary.sample});
+  if (!overlap.Exceeds(EstimateEarlierChance(run.sample, format))) {
+    return absl::OkStatus();
+  }
+  if (format.split_id.empty() || format.has_first_layout) {
+    WarnOfOverlap(overlap, "the data of earlier runs");
+    return absl::OkStatus();
+  }
+  return absl::InvalidArgumentError(absl::StrCat(
+      overlap.found, " of ", overlap.compared,
+      " compared test rows are in the data of earlier runs, with the same id; ",
+      kTrainedTestAdvice));
 }
 
 // Warns if more of the training `rows` are old than the known files hold.
@@ -129,16 +144,15 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
           "the test file ", path, " has the same rows as ", training[file],
           ", and test data is never trained; leave that copy out of "
           "data.file")));
-    } else if (repeated) {
-      LogWarning(
-          "an earlier run trained on the test file %s, which inflates the "
-          "held-out figures",
-          path);
+    } else if (repeated && !format.has_first_layout) {
+      run.refusal.Update(absl::InvalidArgumentError(
+          absl::StrCat("an earlier run trained on the test file ", path, "; ",
+                       kTrainedTestAdvice)));
     } else {
       for (size_t b = first; b < end; ++b) test.Merge(rows[b].labelled);
     }
   }
-  CheckTestRows(format, run, test);
+  run.refusal.Update(CheckEarlierTestRows(format, run, test));
   for (const auto& [file, path] : training) run.files.push_back(file);
   if (format.earlier != nullptr) {
     AddEarlierRuns(format, rows.first(train_blocks), distinct, run);

@@ -27,9 +27,9 @@ struct RunFiles {
   absl::Status refusal;  // why the run must not train on these files
 };
 
-// The blocks from `train_blocks` on are test data; logs those that were trained
-// on, and refuses copies of training files. `distinct` says whether most rows
-// differ from each other.
+// The blocks from `train_blocks` on are test data. Refuses test files that are
+// copies of training files, or that earlier runs trained on. `distinct` says
+// whether most rows differ from each other.
 RunFiles IdentifyFiles(const ExampleFormat& format,
                        absl::Span<const DataBlock> blocks, size_t train_blocks,
                        absl::Span<const BlockRows> rows, bool distinct);

@@ -7,6 +7,7 @@
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
 #include "common/base/status.h"
 #include "common/features/cell_values.h"
 #include "common/features/column_profile.h"
@@ -21,7 +22,6 @@
 #include "worker/data/formats/label_check.h"
 #include "worker/data/formats/text_encoding.h"
 #include "worker/data/formats/text_pieces.h"
-#include "worker/data/formats/total_rows.h"
 
 namespace paramo {
 namespace {
@@ -31,13 +31,20 @@ constexpr char kSwallowedRows[] =
     "`data.quote: none` if quotes are ordinary text, or `data.quote: '\"'` if "
     "these lines are one value";
 
-// The numbers that a row of totals adds up: the numeric fields, and then the
-// label of a regression.
-size_t CountSummedColumns(const ExampleFormat& format) {
-  return format.numeric.size() + (format.regression && format.needs_label);
-}
-
 bool IsEmpty(absl::string_view cell) { return cell.empty(); }
+
+// Such a word may also be a category, so the row is only reported.
+bool StartsWithTotal(absl::Span<const absl::string_view> cells) {
+  static constexpr absl::string_view kWords[] = {
+      "total", "totals", "subtotal", "grand total",   "totale",
+      "sum",   "summe",  "gesamt",   "gesamtergebnis"};
+  const auto* first = std::ranges::find_if_not(cells, IsEmpty);
+  if (first == cells.end()) return false;
+  const absl::string_view cell = absl::StripSuffix(*first, ":");
+  return std::ranges::any_of(kWords, [&](absl::string_view word) {
+    return cell.size() == word.size() && absl::EqualsIgnoreCase(cell, word);
+  });
+}
 
 bool EqualsHeader(const CsvRow& row, const CsvLayout& layout) {
   return std::equal(row.cells().begin(), row.cells().end(),
@@ -45,23 +52,17 @@ bool EqualsHeader(const CsvRow& row, const CsvLayout& layout) {
                     absl::EqualsIgnoreCase);
 }
 
-// The checks that need all rows of a block, in order.
-struct ColumnChecks {
-  TotalRows totals;
-  GroupedNumbers grouped;
-};
-
 // Converts the rows of one file to examples. Borrows its arguments.
 class RowParser final : public LinesParser {
  public:
   RowParser(const LineReader& reader, const ExampleFormat& format,
             const CsvLayout& layout, absl::Span<const uint64_t> keys,
-            ColumnChecks& checks)
+            GroupedNumbers& all_grouped)
       : reader_(reader),
         format_(format),
         layout_(layout),
         keys_(keys),
-        checks_(checks),
+        all_grouped_(all_grouped),
         labels_(format),
         date_orders_(ListDateOrders(format)),
         splitter_(reader, format, layout) {
@@ -73,8 +74,6 @@ class RowParser final : public LinesParser {
     parsed_ = &parsed;
     unquoted_.clear();
     unquoted_.reserve(lines.text.size() + lines.offsets.size());
-    signs_.clear();
-    numbers_.clear();
     grouped_ = GroupedNumbers(format_.numeric.size());
     parsed.counts.separators.resize(format_.multi_valued.size());
     for (line_ = lines.first; line_ < lines.end(); ++line_) {
@@ -92,16 +91,7 @@ class RowParser final : public LinesParser {
     return absl::OkStatus();
   }
 
-  void Review(RowCounts& counts) override {
-    const size_t fields = summed_columns_;
-    for (size_t row = 0; const auto& [line, sign] : signs_) {
-      if (checks_.totals.Observe(
-              sign, {numbers_.data() + fields * row++, fields}, line)) {
-        counts.Add(Oddity::kTotalRow, reader_, line);
-      }
-    }
-    checks_.grouped.Append(grouped_);
-  }
+  void Review() override { all_grouped_.Append(grouped_); }
 
  private:
   using Outcome = CsvSplitter::Outcome;
@@ -113,13 +103,12 @@ class RowParser final : public LinesParser {
     row_.KeepCellsIn(unquoted_);
     if (ShouldSkip()) return absl::OkStatus();
     if (Problem bad = ParseRow(lines)) {
-      numbers_.resize(signs_.size() * summed_columns_);
       if (layout_.id && row_.cells().size() == layout_.names.size()) {
         bad->id = std::string(Cell(*layout_.id));
       }
       return parsed_->Reject(row_line_, *std::move(bad), format_);
     }
-    signs_.emplace_back(row_line_, TotalRows::FindSign(row_.cells()));
+    if (StartsWithTotal(row_.cells())) Count(Oddity::kTotalRow);
     // Spreadsheets write semicolons where the decimal mark is a comma.
     if (layout_.delimiter == ';') grouped_.Observe(example_.cells, row_line_);
     examples.Add(example_);
@@ -237,21 +226,14 @@ class RowParser final : public LinesParser {
     const size_t singles = numeric + format_.categorical.size();
     const int version = format_.key_version;
     const absl::string_view* const cells = SelectCells();
-    numbers_.resize(numbers_.size() + summed_columns_);
-    float* const numbers = numbers_.data() + numbers_.size() - summed_columns_;
-    if (summed_columns_ > numeric &&
-        !ParseNumber(example_.label, DateOrder::kUnknown, numbers[numeric])) {
-      numbers[numeric] = 0;
-    }
     example_.features.resize(singles);
     Feature* out = example_.features.data();
     uint32_t field = 0;
     for (; field < numeric; ++field) {
-      if (ParseNumber(cells[field], date_orders_[field], numbers[field])) {
-        *out++ = {keys[field], numbers[field], field};
-      } else if (IsMissingNumber(cells[field])) {
-        numbers[field] = 0;
-      } else {
+      float number = 0;
+      if (ParseNumber(cells[field], date_orders_[field], number)) {
+        *out++ = {keys[field], number, field};
+      } else if (!IsMissingNumber(cells[field])) {
         return BadRow{BadCause::kNumber, ExplainNumber(field, cells[field])};
       }
     }
@@ -314,10 +296,9 @@ class RowParser final : public LinesParser {
   const ExampleFormat& format_;
   const CsvLayout& layout_;
   const absl::Span<const uint64_t> keys_;  // of each field's name
-  ColumnChecks& checks_;                   // used by Review only
+  GroupedNumbers& all_grouped_;            // used by Review only
   const LabelCheck labels_;
   const std::vector<DateOrder> date_orders_;  // by numeric field
-  const size_t summed_columns_ = CountSummedColumns(format_);
 
   // The current row.
   CsvSplitter splitter_;
@@ -329,8 +310,6 @@ class RowParser final : public LinesParser {
   // The current piece.
   ParsedLines* parsed_ = nullptr;
   std::string unquoted_;  // the cells of the rows that have quotes
-  std::vector<std::pair<size_t, TotalRows::Sign>> signs_;  // with their lines
-  std::vector<float> numbers_;  // [examples, summed columns]
   GroupedNumbers grouped_{0};
 };
 
@@ -338,24 +317,14 @@ absl::Status ParseCsvRows(LineReader& reader, TextLines head,
                           const ExampleFormat& format, const CsvLayout& layout,
                           const PieceSink& sink, RowCounts& counts) {
   const std::vector<uint64_t> keys = ComputeColumnKeys(format);
-  ColumnChecks checks = {TotalRows(CountSummedColumns(format)),
-                         GroupedNumbers(format.numeric.size())};
+  GroupedNumbers grouped(format.numeric.size());
   const auto make_parser = [&] {
-    return std::make_unique<RowParser>(reader, format, layout, keys, checks);
+    return std::make_unique<RowParser>(reader, format, layout, keys, grouped);
   };
   PARAMO_RETURN_IF_ERROR(ReadTextPieces(
       reader, std::move(head), {make_parser, format.quote}, sink, counts));
-  if (const size_t line = checks.totals.FindFinalTotal(); line != 0) {
-    counts.Add(Oddity::kTotalRow, reader, line);
-  }
-  // In a file to predict, such a row does not change the other scores.
-  if (const size_t line = checks.totals.FindCertainTotal(!reader.ends_early());
-      line != 0 && format.needs_label) {
-    counts.misread = reader.ErrorAt(
-        line, "the row holds the totals of the rows above it; remove it");
-  }
   if (format.stated.decimal) return absl::OkStatus();
-  const auto [cells, first_line] = checks.grouped.Count();
+  const auto [cells, first_line] = grouped.Count();
   if (cells > 0) {
     counts.misread.Update(reader.ErrorAt(
         first_line,

@@ -200,7 +200,7 @@ class TextPipeline {
     PARAMO_RETURN_IF_ERROR(piece.parse_status);
     PARAMO_RETURN_IF_ERROR(piece.read_status);
     counts_.Append(parsed.counts);
-    piece.parser->Review(counts_);
+    piece.parser->Review();
     return piece.examples->Finish(piece.progress);
   }
 

@@ -65,7 +65,7 @@ class LinesParser {
 
   // Runs the checks of the last Parse that depend on earlier rows. Called in
   // the order of the file.
-  virtual void Review(RowCounts&) {}
+  virtual void Review() {}
 };
 
 struct TextSyntax {

@@ -20,6 +20,8 @@ BlockCache::BlockCache(const ShareLayout& layout, const ExampleFormat& format,
       loader_(format, labels_, store_,
               CacheForecast(paths.cache_dir, blocks_, layout.shares.size(),
                             format.count_keys)),
+      has_test_file_(!paths.test_file.empty()),
+      identities_(paths.cache_dir),
       loaded_(blocks_.size()) {}
 
 absl::StatusOr<const BlockCache::Loaded*> BlockCache::Load(size_t block,
@@ -51,6 +53,7 @@ BlockPrefetch BlockCache::Prefetch(const std::vector<size_t>& blocks) const {
 absl::Status BlockCache::Parse(size_t block, BadRowGuard* guard) {
   Loaded loaded;
   loaded.first_row = store_.examples();
+  loaded.first_identity = identities_.size();
   BlockCounts& counts = loaded.counts;
   std::bitset<kLabelsMax> seen;
   const auto add = [&](const ExampleDigest& example, Label label) {
@@ -63,7 +66,7 @@ absl::Status BlockCache::Parse(size_t block, BadRowGuard* guard) {
         Mix64(counts.fingerprint + std::bit_cast<uint32_t>(example.weight) +
               HashBytes64(example.label.data(), example.label.size())) ^
         example.features_hash;
-    return absl::OkStatus();
+    return has_test_file_ ? identities_.Append(example.row) : absl::OkStatus();
   };
   PARAMO_RETURN_IF_ERROR(loader_.Load(blocks_[block], add, guard));
   loaded.bad_rows = loader_.bad_rows();

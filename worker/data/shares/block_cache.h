@@ -14,6 +14,7 @@
 #include "worker/data/label_set.h"
 #include "worker/data/shares/share_layout.h"
 #include "worker/data/shares/survey_records.h"
+#include "worker/data/split/test_matches.h"
 
 namespace paramo {
 
@@ -22,6 +23,7 @@ class BlockCache {
  public:
   struct Loaded {
     uint64_t first_row = 0;  // in store(); the block's examples follow in order
+    uint64_t first_identity = 0;  // likewise in identities()
     BlockCounts counts;
     BlockRows rows;
     std::vector<std::string> labels;  // one spelling of each
@@ -48,6 +50,8 @@ class BlockCache {
   }
 
   ExampleStore& store() { return store_; }
+  // Empty without a test file.
+  const RowIdentities& identities() const { return identities_; }
   LabelSet& labels() { return labels_; }
   ExampleLoader& loader() { return loader_; }
 
@@ -58,6 +62,8 @@ class BlockCache {
   LabelSet labels_;  // its ids are valid in this process only
   ExampleStore store_;
   ExampleLoader loader_;
+  const bool has_test_file_;
+  RowIdentities identities_;
   std::vector<std::optional<Loaded>> loaded_;
   std::vector<BlockCounts> expected_;
 };

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <functional>
 #include <map>
 #include <utility>
 
@@ -14,6 +15,7 @@
 #include "worker/data/cell_text.h"
 #include "worker/data/formats/csv_layout.h"
 #include "worker/data/phase_progress.h"
+#include "worker/data/shares/shared_matches.h"
 
 namespace paramo {
 namespace {
@@ -107,7 +109,12 @@ absl::StatusOr<LabelledData> SharedData::Survey(
                problem);
     return ReadWhole(exchange);
   }
-  PARAMO_ASSIGN_OR_RETURN(auto rows, GatherRows(exchange));
+  SharedMatches matches(layout_, cache_, exchange);
+  PARAMO_ASSIGN_OR_RETURN(auto rows, GatherRows(exchange, matches));
+  DistinctHashes sample;
+  for (size_t block = 0; block < layout_.train_blocks; ++block) {
+    sample.Merge(rows[block].labelled);
+  }
   split_ =
       RowSplit(format_, layout_.blocks, layout_.train_blocks, std::move(rows));
   PARAMO_RETURN_IF_ERROR(split_.refusal());
@@ -118,11 +125,15 @@ absl::StatusOr<LabelledData> SharedData::Survey(
     PARAMO_RETURN_IF_ERROR(
         exchange.put(SurveyTopic::kHeldOut, share, held_out));
     PARAMO_RETURN_IF_ERROR(PublishProfiles(share, exchange));
+    PARAMO_RETURN_IF_ERROR(matches.PublishMatches(share));
     return EncodeRecord(summary);
   };
   PARAMO_ASSIGN_OR_RETURN(records,
                           exchange.gather(SurveyTopic::kSummary, summarize));
   PARAMO_RETURN_IF_ERROR(FetchProfiles(exchange));
+  PARAMO_ASSIGN_OR_RETURN(TestOverlap overlap, matches.FetchOverlap());
+  is_trained_ = ChooseTrainedTestRows(std::move(overlap),
+                                      EstimateChance(sample, format_), format_);
   get_ = exchange.get;
   return MergeSummaries(records);
 }
@@ -259,7 +270,7 @@ absl::Status SharedData::Number(const std::vector<BlockCounts>& counts) {
 }
 
 absl::StatusOr<std::vector<BlockRows>> SharedData::GatherRows(
-    const SurveyExchange& exchange) {
+    const SurveyExchange& exchange, SharedMatches& matches) {
   std::vector<BlockRows> all(layout_.blocks.size());
   for (size_t block = 0; block < all.size(); ++block) {
     all[block].totals.rows =
@@ -274,6 +285,8 @@ absl::StatusOr<std::vector<BlockRows>> SharedData::GatherRows(
       rows.push_back(loaded->rows);
       if (block < layout_.train_blocks) rows.back().MoveSamplesTo(rows.front());
     }
+    PARAMO_RETURN_IF_ERROR(matches.PublishTestRows(
+        share, std::bind_front(&SharedData::IsInSample, this)));
     return EncodeRecord(rows);
   };
   PARAMO_ASSIGN_OR_RETURN(const auto records,
@@ -288,6 +301,10 @@ absl::StatusOr<std::vector<BlockRows>> SharedData::GatherRows(
     }
   }
   return all;
+}
+
+bool SharedData::IsInSample(size_t block, uint64_t place) const {
+  return Mix64(~(first_examples_[block] + place)) % held_out_step_ == 0;
 }
 
 void SharedData::ListPieces() {
@@ -320,9 +337,7 @@ absl::StatusOr<ShareSummary> SharedData::Summarize(size_t share,
       if (split_.IsTraining(block, place)) {
         Add({1, example.label.id}, summary.train);
         ObserveExample(example, format_, scaler);
-      } else if (split_.HoldsOut(block, place) &&
-                 Mix64(~(first_examples_[block] + place)) % held_out_step_ ==
-                     0) {
+      } else if (split_.HoldsOut(block, place) && IsInSample(block, place)) {
         Add({1, example.label.id}, summary.held_out);
         AppendToRecord(example, held_out);
       }
@@ -378,7 +393,15 @@ absl::StatusOr<LabelledData> SharedData::MergeSummaries(
     parts.push_back(summary.train);
   }
   scaler_->Finish();
-  PARAMO_RETURN_IF_ERROR(CheckSplit(all.train, all.held_out, paths_, format_));
+  if (!is_trained_.empty()) {
+    if (is_trained_.size() != all.held_out.examples) {
+      return absl::DataLossError("the data survey does not fit the files");
+    }
+    PARAMO_RETURN_IF_ERROR(FetchHeldOut());
+    all.held_out = {held_out_.examples(), held_out_positives_};
+  }
+  PARAMO_RETURN_IF_ERROR(CheckSplit(all.train, all.held_out, paths_, format_,
+                                    !is_trained_.empty()));
   if (held_out_step_ > 1) {
     LogWarning("evaluating on a sample of one in %d held-out examples",
                held_out_step_);
@@ -447,8 +470,13 @@ absl::Status SharedData::FillTraining(Batch& batch) {
   return cache_.store().Fill(rows, batch);
 }
 
-// Only a worker that evaluates fetches the held-out examples.
+// Usually, only a worker that evaluates fetches the held-out examples.
 absl::Status SharedData::FillHeldOut(Batch& batch) {
+  PARAMO_RETURN_IF_ERROR(FetchHeldOut());
+  return held_out_.Fill(batch.indices, batch);
+}
+
+absl::Status SharedData::FetchHeldOut() {
   for (; held_out_shares_ < layout_.shares.size(); ++held_out_shares_) {
     PARAMO_ASSIGN_OR_RETURN(auto record,
                             get_(SurveyTopic::kHeldOut, held_out_shares_));
@@ -461,12 +489,15 @@ absl::Status SharedData::FillHeldOut(Batch& batch) {
       if (!held_out_.packer().CanPack(example.features)) {
         return absl::DataLossError("the data survey does not fit the files");
       }
+      const uint64_t row = held_out_rows_++;
+      if (row < is_trained_.size() && is_trained_[row]) return absl::OkStatus();
+      held_out_positives_ += example.label.id;
       return held_out_.Append(
           example.label, example.weight, example.group,
           held_out_.packer().Pack(example.features, /*cells=*/{}, buffer));
     }));
   }
-  return held_out_.Fill(batch.indices, batch);
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

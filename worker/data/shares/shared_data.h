@@ -16,6 +16,8 @@
 
 namespace paramo {
 
+class SharedMatches;
+
 // Life: held by a shared_ptr. Survey may be repeated until it succeeds.
 class SharedData : public std::enable_shared_from_this<SharedData> {
  public:
@@ -51,7 +53,8 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
                                             const std::string& problem);
   absl::Status Number(const std::vector<BlockCounts>& counts);
   absl::StatusOr<std::vector<BlockRows>> GatherRows(
-      const SurveyExchange& exchange);
+      const SurveyExchange& exchange, SharedMatches& matches);
+  bool IsInSample(size_t block, uint64_t place) const;
   void ListPieces();
   absl::StatusOr<ShareSummary> Summarize(size_t share, std::string& held_out);
   absl::Status PublishProfiles(size_t share, const SurveyExchange& exchange);
@@ -63,6 +66,7 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
   absl::StatusOr<uint64_t> FindRow(uint64_t index);
   absl::Status FillTraining(Batch& batch);
   absl::Status FillHeldOut(Batch& batch);
+  absl::Status FetchHeldOut();
 
   const ShareLayout layout_;
   const DataPaths paths_;
@@ -76,13 +80,16 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
   LabelNames names_;
   BadRowCounts bad_rows_;
   RowSplit split_;
+  std::vector<bool> is_trained_;  // by evaluated test row; may be empty
   decltype(SurveyExchange::get) get_;
 
   std::mutex mutex_;  // guards the rest after the survey
   BlockCache cache_;
   std::vector<Piece> pieces_;  // share by share
   ExampleStore held_out_;
-  size_t held_out_shares_ = 0;  // that are in held_out_
+  size_t held_out_shares_ = 0;       // that are in held_out_
+  uint64_t held_out_rows_ = 0;       // of those shares, also the trained ones
+  uint64_t held_out_positives_ = 0;  // in held_out_
 };
 
 }  // namespace paramo

@@ -23,7 +23,10 @@ enum class SurveyTopic {
   kWhole = 3,
   kRows = 4,
   // Stored surveys may have records of topic 5, which are not read.
-  kProfiles = 6
+  kProfiles = 6,
+  // The survey table uses 7 itself.
+  kTestRows = 8,
+  kTestMatches = 9
 };
 
 // Carries records between workers. A record is a pure function of the files,

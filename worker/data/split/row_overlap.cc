@@ -2,38 +2,15 @@
 
 #include <algorithm>
 #include <cmath>
-#include <utility>
 #include <vector>
 
-#include "absl/container/flat_hash_map.h"
 #include "common/base/log.h"
-#include "common/base/status.h"
-#include "worker/data/phase_progress.h"
 #include "worker/data/split/training_summary.h"
 
 namespace paramo {
 namespace {
 
 constexpr double kDeviations = 4;
-constexpr uint64_t kComparedRowsMax = uint64_t{1} << 20;
-constexpr uint64_t kHashesPerRead = 8192;
-
-template <typename Visit>
-absl::Status ScanHashes(const SpillBuffer& hashes, uint64_t row, uint64_t end,
-                        Visit visit) {
-  PhaseProgress progress("comparing the test data");
-  const uint64_t first = row;
-  for (std::vector<uint64_t> part; row < end; row += part.size()) {
-    part.resize(std::min(kHashesPerRead, end - row));
-    PARAMO_RETURN_IF_ERROR(hashes.Read(
-        row * sizeof(uint64_t), part.size() * sizeof(uint64_t), part.data()));
-    std::ranges::for_each(part, visit);
-    const uint64_t done = row + part.size() - first;
-    PARAMO_RETURN_IF_ERROR(progress.Advance(done, 1.0 * done / (end - first)));
-  }
-  progress.Finish();
-  return absl::OkStatus();
-}
 
 // The chance is the share of rows that occur more than once. Like the counts of
 // a RowOverlap, it takes no row more than twice.
@@ -89,26 +66,6 @@ double EstimateEarlierChance(const DistinctHashes& rows,
       std::max(1.0, earlier.Estimate() / (rows.Estimate() + 1));
   return std::max(EstimateFromSample(rows.smallest, format) * times_larger,
                   EstimateFromSummary(format));
-}
-
-absl::StatusOr<RowOverlap> CompareTestRows(const SpillBuffer& hashes,
-                                           uint64_t training_rows) {
-  const uint64_t end = hashes.size() / sizeof(uint64_t);
-  const uint64_t stride = (end - training_rows) / kComparedRowsMax + 1;
-  RowOverlap overlap;
-  absl::flat_hash_map<uint64_t, int> copies;
-  PARAMO_RETURN_IF_ERROR(
-      ScanHashes(hashes, training_rows, end, [&](uint64_t hash) {
-        if (hash % stride != 0 || copies[hash] == 2) return;
-        ++copies[hash];
-        ++overlap.compared;
-      }));
-  PARAMO_RETURN_IF_ERROR(
-      ScanHashes(hashes, 0, training_rows, [&](uint64_t hash) {
-        const auto at = copies.find(hash);
-        if (at != copies.end()) overlap.found += std::exchange(at->second, 0);
-      }));
-  return overlap;
 }
 
 void WarnOfOverlap(const RowOverlap& overlap, const char* source) {

@@ -2,10 +2,6 @@
 // chance.
 #pragma once
 
-#include <cstdint>
-
-#include "absl/status/statusor.h"
-#include "worker/data/spill_buffer.h"
 #include "worker/data/split/row_hashes.h"
 
 namespace paramo {
@@ -30,12 +26,6 @@ double EstimateChance(const DistinctHashes& rows, const ExampleFormat& format);
 // earlier run. Requires format.earlier.
 double EstimateEarlierChance(const DistinctHashes& rows,
                              const ExampleFormat& format);
-
-// `hashes` has a uint64 for each training row, and then for each test row.
-// Samples the test rows if there are more than about a million.
-// Errors: those of `hashes`.
-absl::StatusOr<RowOverlap> CompareTestRows(const SpillBuffer& hashes,
-                                           uint64_t training_rows);
 
 // `source` names the data that has the test rows.
 void WarnOfOverlap(const RowOverlap& overlap, const char* source);

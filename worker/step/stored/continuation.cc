@@ -193,6 +193,7 @@ absl::Status AdoptStatistics(const ModelSchema& trained, const Workload& work) {
       LogWarning("all values of column %s are missing in the training data",
                  Quoted(name));
     }
+    if (stored.provisional.contains(found->first)) continue;
     const std::optional<Standardizer> now = scaler.Observed(found->first);
     if (format.limits_outliers() &&
         IsTimeColumn(stored.columns, found->first) &&

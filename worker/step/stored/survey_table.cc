@@ -82,7 +82,9 @@ class SurveyRecords {
         rank_(job.rank()) {}
 
   uint64_t SlotOf(uint64_t topic, uint64_t share) const {
-    return ((job_ << kTopicBits | topic) << kShareBits | share) % kMailboxSlots;
+    // A topic may exceed kTopicBits, because a table has only one job.
+    const uint64_t area = (job_ << kTopicBits) + topic;
+    return (area << kShareBits | share) % kMailboxSlots;
   }
   // Written by Open, so it is empty if the table has been dropped since.
   uint64_t OpenedSlot() const { return SlotOf(kOpenedTopic, rank_); }

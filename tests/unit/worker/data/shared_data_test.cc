@@ -90,7 +90,7 @@ size_t ExpectAsWhole(const DataPaths& paths, size_t workers) {
 }
 
 TEST(SharedData, HasTheExamplesSplitAndScalingOfTheWholeData) {
-  const TextFile file(Rows(0, kRows));
+  const TextFile file(Rows(0, 9000) + Rows(11'000, kRows));
   const TextFile test(Rows(9000, 11'000));
   EXPECT_EQ(ExpectAsWhole({file.path(), "", testing::TempDir()}, 2), 2u);
   EXPECT_EQ(ExpectAsWhole({file.path(), test.path(), testing::TempDir()}, 5),

@@ -96,10 +96,6 @@ TEST_F(TextPiecesTest, TheFirstErrorInTheFileIsReported) {
 TEST_F(TextPiecesTest, ChecksOfAColumnSeeAllPieces) {
   std::string text = "label;x;c\n";
   for (int row = 0; row < 8; ++row) text += "1;1.500;a\n";
-  EXPECT_THAT(ReadInAllWays(text + "1;12;\n"),
-              testing::AllOf(
-                  testing::HasSubstr("read as examples: 1 (first at line 10)"),
-                  testing::HasSubstr(":10: the row holds the totals")));
   EXPECT_THAT(ReadInAllWays(text), testing::HasSubstr(":2: all points of"));
   EXPECT_THAT(ReadInAllWays(text + "1;0.5;a\n"),
               testing::Not(testing::HasSubstr("all points of")));

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <cmath>
 #include <random>
+#include <tuple>
 #include <vector>
 
 #include "common/features/feature_scaler.h"
@@ -161,11 +162,12 @@ TEST(UnseenValuesTest, WarnsOnlyFarAboveTheHeldOutShare) {
 }
 
 // Returns the scaler of `values`, which two workers have observed in turns.
-FeatureScaler FitInTwoParts(const std::vector<float>& values) {
+FeatureScaler FitInTwoParts(const std::vector<float>& values,
+                            int reading_version = kReadingVersion) {
   ExampleFormat format;
   format.numeric = {"a"};
   format.scaling = Scaling::kStandard;
-  format.reading_version = kReadingVersion;
+  format.reading_version = reading_version;
   FeatureScaler whole(format);
   for (const size_t first : {0, 1}) {
     FeatureScaler part(format);
@@ -192,9 +194,70 @@ TEST(FeatureScalerTest, LeavesOutSentinelsAndLimitsThem) {
     EXPECT_NEAR(scaler.Observed(7)->mean / clean.mean, 1, 1e-9);
     EXPECT_NEAR(scaler.Observed(7)->deviation / clean.deviation, 1, 1e-9);
     SparseFeatures scaled;
-    scaler.AppendScaled({{7, 3e38F, 0}}, scaled);
-    scaler.AppendScaled({{7, -999, 0}}, scaled);
-    EXPECT_THAT(scaled.values, ::testing::ElementsAre(10, -10));
+    for (const FeatureScaler& own : {scaler, FitInTwoParts(values, 3)}) {
+      own.AppendScaled({{7, 3e38F, 0}}, scaled);
+      own.AppendScaled({{7, -999, 0}}, scaled);
+    }
+    EXPECT_THAT(scaled.keys, ::testing::ElementsAre(8, 6, 7, 7));
+    EXPECT_THAT(scaled.values, ::testing::ElementsAre(1, 1, 10, -10));
+  }
+}
+
+// Trains a day on top of `model`, twice as a restarted job does, and returns
+// what the model then sees of `x`.
+float ScaleAfterDay(const std::vector<float>& day, float x,
+                    ScalingStatistics& model) {
+  SparseFeatures scaled;
+  for (int start = 0; start < 2; ++start) {
+    FeatureScaler scaler = FitInTwoParts(day);
+    scaler.Keep(model);
+    model = scaler.ComputeStatistics();
+    scaler.AppendScaled({{7, x, 0}}, scaled);
+  }
+  EXPECT_EQ(scaled.values[0], scaled.values[1]);
+  return scaled.values[1];
+}
+
+TEST(FeatureScalerTest, AColumnOfTheDayIsScaledByItsDistanceFromTheFirstDay) {
+  ScalingStatistics model;
+  const auto day = [](float x) { return std::vector<float>(100, x); };
+  EXPECT_EQ(ScaleAfterDay(day(10), 12, model), 0);
+  EXPECT_EQ(ScaleAfterDay(day(11), 11, model), 2);
+  EXPECT_EQ(ScaleAfterDay(day(11), 15, model), 2);  // the limit
+  EXPECT_EQ(ScaleAfterDay(day(2), 12, model), 0.5);
+  // A day with a little variation does not replace the scale of all days.
+  std::vector<float> varied = day(14);
+  varied.resize(200, 14.5);
+  EXPECT_EQ(ScaleAfterDay(varied, 12, model), 0.5);
+}
+
+TEST(FeatureScalerTest, ThreeValuesDoNotFixTheStatistics) {
+  for (const size_t zeros : {0, 1000}) {
+    std::vector<float> first = {0.5, 0.501, 0.502};
+    first.resize(first.size() + zeros);
+    std::vector<float> second(50, 1);
+    second.resize(100, 5);
+    ScalingStatistics model;
+    ScaleAfterDay(first, 0, model);
+    EXPECT_EQ(ScaleAfterDay(second, 6, model), 1.5);  // (6 - 3) / 2
+    EXPECT_EQ(ScaleAfterDay({100, 200}, 6, model), 1.5);
+  }
+}
+
+TEST(FeatureScalerTest, OnlyANewModelWithEmbeddingsLimitsALongList) {
+  for (const auto& [version, has_embeddings, value] :
+       {std::tuple(4, true, 0.5F), {4, false, 1.0F}, {3, true, 1.0F}}) {
+    ExampleFormat format;
+    format.multi_valued = {"short", "long"};
+    format.reading_version = version;
+    format.has_embeddings = has_embeddings;
+    std::vector<Feature> features(8, {1, 1, 0});
+    features.resize(24, {2, 1, 1});
+    SparseFeatures scaled;
+    FeatureScaler(format).AppendScaled(features, scaled);
+    std::vector<float> wanted(8, 1);
+    wanted.resize(24, value);
+    EXPECT_EQ(scaled.values, wanted);
   }
 }
 

@@ -1,0 +1,148 @@
+#include "worker/data/split/test_matches.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "absl/container/flat_hash_map.h"
+#include "absl/container/flat_hash_set.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "worker/data/phase_progress.h"
+
+namespace paramo {
+namespace {
+
+constexpr size_t kIdentityBytesInMemory = size_t{1} << 20;
+constexpr uint64_t kIdentitiesPerRead = 4096;
+// One pass over the training rows compares so many test rows, in about 30 MB.
+constexpr uint64_t kTestRowsPerPass = uint64_t{3} << 18;
+
+// A copy has the label of its row. Where the same features recur, as in a
+// timetable, many labels differ.
+constexpr double kSameLabelShareMin = 0.9;
+
+constexpr size_t kRowsPerByte = 4;
+constexpr unsigned kEqualMark = 1;
+constexpr unsigned kCopyMark = 2;
+
+unsigned ShiftOfMark(size_t row) { return row % kRowsPerByte * 2; }
+
+}  // namespace
+
+RowIdentities::RowIdentities(const std::string& cache_dir)
+    : bytes_(cache_dir, kIdentityBytesInMemory) {}
+
+absl::Status RowIdentities::Append(const RowHash& row) {
+  const RowIdentity identity = {row.values, row.labelled};
+  return bytes_.Append(&identity, sizeof(identity));
+}
+
+absl::StatusOr<std::vector<RowIdentity>> RowIdentities::Read(
+    RowRange range) const {
+  std::vector<RowIdentity> rows(range.count);
+  if (rows.empty()) return rows;
+  PARAMO_RETURN_IF_ERROR(bytes_.Read(range.first * sizeof(RowIdentity),
+                                     range.count * sizeof(RowIdentity),
+                                     rows.data()));
+  return rows;
+}
+
+TestMatches::TestMatches(std::vector<RowIdentity> test)
+    : test_(std::move(test)),
+      marks_((test_.size() + kRowsPerByte - 1) / kRowsPerByte, 0) {}
+
+absl::Status TestMatches::Compare(const RowIdentities& training,
+                                  absl::Span<const RowRange> ranges) {
+  absl::flat_hash_set<uint64_t> unmatched;
+  unmatched.reserve(2 * test_.size());
+  for (const RowIdentity& row : test_) {
+    unmatched.insert({row.values, row.labelled});
+  }
+  PhaseProgress progress("comparing the test data");
+  uint64_t all = 0;
+  uint64_t done = 0;
+  for (const RowRange& range : ranges) all += range.count;
+  for (const auto [first, count] : ranges) {
+    for (uint64_t at = 0; at < count; at += kIdentitiesPerRead) {
+      const RowRange part = {first + at,
+                             std::min(kIdentitiesPerRead, count - at)};
+      PARAMO_ASSIGN_OR_RETURN(const auto rows, training.Read(part));
+      for (const RowIdentity& row : rows) {
+        unmatched.erase(row.values);
+        unmatched.erase(row.labelled);
+      }
+      done += part.count;
+      PARAMO_RETURN_IF_ERROR(progress.Advance(done, 1.0 * done / all));
+    }
+  }
+  progress.Finish();
+  for (size_t i = 0; i < test_.size(); ++i) {
+    const unsigned mark =
+        (unmatched.contains(test_[i].values) ? 0 : kEqualMark) |
+        (unmatched.contains(test_[i].labelled) ? 0 : kCopyMark);
+    marks_[i / kRowsPerByte] |= static_cast<char>(mark << ShiftOfMark(i));
+  }
+  return absl::OkStatus();
+}
+
+absl::Status TestMatches::Merge(absl::string_view marks) {
+  if (marks.size() != marks_.size()) {
+    return absl::DataLossError("the data survey does not fit the files");
+  }
+  for (size_t i = 0; i < marks.size(); ++i) marks_[i] |= marks[i];
+  return absl::OkStatus();
+}
+
+void TestMatches::AppendTo(TestOverlap& overlap) const {
+  absl::flat_hash_map<uint64_t, int> counts;
+  for (size_t i = 0; i < test_.size(); ++i) {
+    const unsigned mark =
+        static_cast<uint8_t>(marks_[i / kRowsPerByte]) >> ShiftOfMark(i);
+    overlap.is_equal.push_back((mark & kEqualMark) != 0);
+    if (++counts[test_[i].labelled] > 2) continue;
+    ++overlap.copies.compared;
+    overlap.copies.found += (mark & kCopyMark) != 0;
+    overlap.equal += (mark & kEqualMark) != 0;
+  }
+}
+
+absl::StatusOr<TestOverlap> CompareTestRows(const RowIdentities& rows,
+                                            uint64_t training_rows) {
+  TestOverlap overlap;
+  for (uint64_t at = training_rows; at < rows.size(); at += kTestRowsPerPass) {
+    const RowRange part = {at, std::min(kTestRowsPerPass, rows.size() - at)};
+    PARAMO_ASSIGN_OR_RETURN(auto test, rows.Read(part));
+    TestMatches matches(std::move(test));
+    PARAMO_RETURN_IF_ERROR(matches.Compare(rows, {{0, training_rows}}));
+    matches.AppendTo(overlap);
+  }
+  return overlap;
+}
+
+std::vector<bool> ChooseTrainedTestRows(TestOverlap overlap, double chance,
+                                        const ExampleFormat& format) {
+  const RowOverlap& copies = overlap.copies;
+  const bool has_same_labels =
+      copies.found >= kSameLabelShareMin * overlap.equal;
+  if (copies.found == 0) return {};
+  if (!copies.Exceeds(chance)) {
+    LogInfo(
+        "%.0f of %.0f compared test rows equal a training row, which chance "
+        "can explain",
+        copies.found, copies.compared);
+    return {};
+  }
+  if (format.has_first_layout ||
+      (format.split_id.empty() && !has_same_labels)) {
+    WarnOfOverlap(copies, "the training data");
+    return {};
+  }
+  // Leaving out only the copies would keep the rows with the opposite label.
+  LogWarning(
+      "%d of %d test rows are also in the training data, so the evaluation "
+      "leaves them out",
+      std::ranges::count(overlap.is_equal, true), overlap.is_equal.size());
+  return std::move(overlap.is_equal);
+}
+
+}  // namespace paramo
