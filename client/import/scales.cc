@@ -144,7 +144,8 @@ absl::Status AttachScale(std::span<ImportPart> parts, const ImportPart& scale) {
     return UnknownLayout(
         parts.front(),
         absl::StrCat(described, ", whose shape does not clearly divide ", rows,
-                     " rows of ", dim, " columns into equal blocks"));
+                     " rows of ", dim,
+                     " columns into equal blocks whose sizes are powers of 2"));
   }
   if (found.array.is_integer()) found.array.kind = ArrayHeader::Kind::kE8M0;
   for (ImportPart& part : parts) part.scale = found;

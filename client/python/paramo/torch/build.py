@@ -82,6 +82,7 @@ class _Block:
         is_large = count * dim * like.element_size() >= self._min_bytes
         is_wanted = is_large or (like.is_meta and device is not None)
         if not (is_wanted and like.is_floating_point() and min(count, dim) > 0):
+            self.loads.watch_scales()
             return None
         self._built.add(module)
         self.loads.watch()

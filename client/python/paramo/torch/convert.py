@@ -37,6 +37,7 @@ from paramo.torch.table.initial.built import (
     released,
 )
 from paramo.torch.table.initial.first_rows import FirstRows
+from paramo.torch.table.initial.resizing import HOW_TO_RESIZE
 from paramo.torch.table.rows import by_handle
 from paramo.torch.table.rules import combined, translate
 from paramo.torch.table.selection import Tables
@@ -381,7 +382,7 @@ def _check_start(
     if grows and files:
         raise invalid(
             f"the stored table of {path!r} lacks some of the pretrained rows",
-            'pass existing="reset" to load them all',
+            f"{HOW_TO_RESIZE}. Without that save, the reset discards them",
         )
     if not (start.is_unknown or (grows and start.initializer)):
         return

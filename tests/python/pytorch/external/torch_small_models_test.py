@@ -152,6 +152,83 @@ def test_added_rows_may_have_the_models_initialization(client, name, tmp_path):
             model.resize_token_embeddings(3 * VOCABULARY)
 
 
+def test_a_trained_model_grows_as_the_refusal_says(client, name, tmp_path):
+    model = load("gemma3", create("gemma3", tmp_path / "base"))
+    with distribute("gemma3", model, client, name) as optimizer:
+        train("gemma3", model, optimizer, BATCHES[:1])
+    model.save_pretrained(tmp_path / "saved")
+    model = load("gemma3", tmp_path / "saved")
+    model.resize_token_embeddings(VOCABULARY + 8)
+    with pytest.raises(paramo.InvalidArgument, match="call save_pretrained"):
+        distribute("gemma3", model, client, name, existing="resume")
+    with distribute("gemma3", model, client, name, existing="reset"):
+        state = model.state_dict()
+    for key, trained in tensors_in(tmp_path / "saved").items():
+        assert state[key][: len(trained)].equal(trained)
+
+
+def pegasus(folder):
+    sizes = {"layers": 1, "attention_heads": 2, "ffn_dim": 8}
+    sizes = {f"{x}coder_{k}": n for x in ("en", "de") for k, n in sizes.items()}
+    config = hf.PegasusConfig(vocab_size=VOCABULARY, d_model=8, **sizes)
+    hf.PegasusForConditionalGeneration(config).save_pretrained(folder)
+    return hf.PegasusForConditionalGeneration
+
+
+def bert(folder):
+    """The flag also ties the bias of its output layer."""
+    config = hf.BertConfig(
+        vocab_size=VOCABULARY,
+        hidden_size=12,
+        num_hidden_layers=1,
+        intermediate_size=8,
+    )
+    hf.BertForMaskedLM(config).save_pretrained(folder)
+    return hf.BertForMaskedLM
+
+
+@pytest.mark.parametrize("size", [VOCABULARY, VOCABULARY + 8])
+@pytest.mark.parametrize("save", [pegasus, bert])
+def test_an_untied_model_is_saved_with_its_other_ties(
+    client, name, tmp_path, save, size
+):
+    kind = save(tmp_path / "base")
+    with remote.building(BYTES_MIN):
+        model = kind.from_pretrained(tmp_path / "base")
+    head = model.get_output_embeddings()
+    head.weight = torch.nn.Parameter(head.weight.detach().clone())
+    model.config.tie_word_embeddings = False
+    if size != VOCABULARY:  # the modules of Pegasus then become one
+        model.resize_token_embeddings(size)
+    options = {"dense": "external", "tables": model.get_input_embeddings()}
+    arguments = hf.TrainingArguments(tmp_path, max_steps=1, use_cpu=True)
+    data = [{"input_ids": x, "labels": x} for x in BATCHES[0]]
+    with remote.distribute(
+        model, sgd(model), client, name=name, **options
+    ) as x:
+        hf.Trainer(
+            model, arguments, train_dataset=data, optimizers=(x, None)
+        ).train()
+        model.save_pretrained(tmp_path / "saved")
+        state = model.state_dict()
+        model.save_pretrained(tmp_path / "given", state_dict=state)
+        for folder in "saved", "given", "checkpoint-1":
+            close(kind.from_pretrained(tmp_path / folder).state_dict(), state)
+        model.load_state_dict(tensors_in(tmp_path / "checkpoint-1"))
+
+
+def test_a_load_unfreezes_a_streamed_embedding_like_any_other(tmp_path):
+    kind = pegasus(tmp_path)
+    with remote.building(BYTES_MIN):
+        model = kind.from_pretrained(tmp_path)
+    assert not has_values(model.model.encoder.embed_positions.weight)
+    own, plain = (
+        {key: x.requires_grad for key, x in each.named_parameters()}
+        for each in (model, kind.from_pretrained(tmp_path))
+    )
+    assert own == plain
+
+
 def test_a_new_model_of_any_size_is_resized(client, name):
     config = copy.deepcopy(MODELS["t5"][1])
     config.vocab_size = 10**11

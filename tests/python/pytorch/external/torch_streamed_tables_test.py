@@ -322,7 +322,63 @@ def test_an_unknown_quantized_layout_is_refused(
     folder, _ = quantize("int8 rows")
     with pytest.raises(paramo.InvalidArgument, match=message) as caught:
         load(edited(folder, tmp_path / "bad", edit))
+    assert "dequantize the embedding" in caught.value.hint
+    assert "outside" not in caught.value.hint
+
+
+def test_a_plain_load_is_advised_for_the_layout_of_the_quantizer(
+    quantize, tmp_path
+):
+    folder, path = quantize("int8 rows")
+    pairs = torch.full((200, 4), 0x99, dtype=torch.uint8)  # of 9 - 8 = 1
+    packed = edited(folder, tmp_path / "4", lambda x: x.update({INT8: pairs}))
+    config = json.loads((packed / "config.json").read_text())
+    bits = {"embed_tokens": {"num_bits": 4}}
+    config["quantization_config"]["module_quant_configs"] = bits
+    (packed / "config.json").write_text(json.dumps(config))
+    with pytest.raises(paramo.InvalidArgument) as caught:
+        load(packed)
     assert "outside paramo.torch.building()" in caught.value.hint
+    rows = dequantized(packed, path).get_submodule(path).weight
+    assert rows.equal(tensors_in(packed)[SCALE].expand(-1, 8))
+
+
+def save_without_quantizer(folder, is_tied, **further):
+    Plain.from_config(llama(tie_word_embeddings=is_tied)).save_pretrained(
+        folder
+    )
+    own = {
+        "weight": torch.ones(200, 8, dtype=torch.int8),
+        "weight_scale": torch.rand(200, 1),
+        **further,
+    }
+    tensors = tensors_in(folder)
+    tensors |= {f"model.embed_tokens.{name}": x for name, x in own.items()}
+    save_file(tensors, folder / "model.safetensors", {"format": "pt"})
+    return folder
+
+
+@pytest.mark.parametrize(("is_tied", "min_bytes"), [(True, 0), (False, 2**20)])
+def test_an_embedding_in_memory_does_not_lose_its_scales(
+    tmp_path, is_tied, min_bytes
+):
+    with pytest.raises(paramo.InvalidArgument, match="without its scale"):
+        load(save_without_quantizer(tmp_path, is_tied), min_bytes)
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_a_quantizer_still_loads_a_small_embedding(quantize, layout):
+    folder, path = quantize(layout)
+    expected = dequantized(folder, path).get_submodule(path).weight
+    module = load(folder, 2**20).get_submodule(path)
+    assert module(torch.arange(len(expected))).equal(expected)
+
+
+def test_a_plain_load_is_not_advised_without_a_quantizer(tmp_path):
+    save_without_quantizer(tmp_path, False, weight_zero_point=torch.ones(1))
+    with pytest.raises(paramo.InvalidArgument, match="comes with") as caught:
+        load(tmp_path)
+    assert "outside" not in caught.value.hint
 
 
 def spoil(tensors):

@@ -34,10 +34,7 @@ _LOAD_WHOLE = (
     "to load the embedding into memory, call from_pretrained outside "
     "paramo.torch.building()"
 )
-_DEQUANTIZE = (
-    f"save the table as {', '.join(_DTYPES)}, or as FP8 or int8 with a scale; "
-    f"{_LOAD_WHOLE}"
-)
+_DEQUANTIZE = f"dequantize the embedding, and save it as {', '.join(_DTYPES)}"
 
 
 class _Stored(NamedTuple):
@@ -83,6 +80,11 @@ class PretrainedLoads(contextlib.ExitStack):
             if _DISTRIBUTED_LOADER in vars(base):
                 self._wrap(base, _DISTRIBUTED_LOADER, _refuse)
 
+    def watch_scales(self) -> None:
+        """Call this for each allocated weight, whose load is only checked."""
+        if _is_recent():
+            self.watch()
+
     def _wrap_quantizers(self, base: type) -> None:
         """A quantizer replaces modules before the checkpoint is read."""
         plain = getattr(base, _QUANTIZER_HOOK)
@@ -102,11 +104,15 @@ class PretrainedLoads(contextlib.ExitStack):
 
         @functools.wraps(plain)
         def wrapped(model: nn.Module, *args: Any, **kwargs: Any) -> Any:
-            if not (tables := self._unloaded(model)):
-                return plain(model, *args, **kwargs)
-            _check_release()
-            call = inspect.signature(plain).bind(model, *args, **kwargs)
-            return load(plain, call.arguments, tables)
+            if tables := self._unloaded(model):
+                _check_release()
+                call = inspect.signature(plain).bind(model, *args, **kwargs)
+                result = load(plain, call.arguments, tables)
+            else:
+                result = plain(model, *args, **kwargs)
+            if name == _LOADER and _is_recent():
+                _check_scales_are_used(model, result[0].unexpected_keys, tables)
+            return result
 
         original = vars(base)[name]
         is_method = inspect.isfunction(original)
@@ -156,9 +162,9 @@ class PretrainedLoads(contextlib.ExitStack):
             mapping = [x for x in map(quantized.without_scales, given) if x]
             sources, others = _sources(model, mapping, stored, tables)
             files = {
-                key: _row_files(key, tables[key], names, others, stored)
+                key: _row_files(model, key, names, others, stored)
                 for key, names in sources.items()
-                if names or _has_other_entries(model, key, stored)
+                if names or quantized.entries_of(model, key, stored)
             }
             left = {y for x in files.values() for _, y in x.parts + x.scales}
             arguments["state_dict"] = {
@@ -173,7 +179,7 @@ class PretrainedLoads(contextlib.ExitStack):
             model._weight_conversions += used
         # Transformers initializes and reports the tables that have no files.
         for key, own in files.items():
-            weight = tables[key]
+            weight = tables[key].requires_grad_()  # as for each loaded weight
             report.missing_keys.discard(key)
             module = model.get_submodule(key.rpartition(".")[0])
             # Transformers must still initialize a subclass's other tensors.
@@ -266,29 +272,27 @@ def _joins_rows(transform: Any, core: Any) -> bool:
     )
 
 
-def _has_other_entries(model: Any, key: str, names: Collection[str]) -> bool:
-    """Whether the checkpoint has the weight's module in another form, such as a
-    reference to a snapshot."""
-    own = key.removeprefix(f"{model.base_model_prefix}.").removesuffix("weight")
-    return any(f".{own}" in f".{name}" for name in names)
-
-
 def _row_files(
+    model: Any,
     key: str,
-    weight: Tensor,
     names: list[str],
     others: list[str],
     stored: Mapping[str, _Stored],
 ) -> RowFiles:
     """Raises InvalidArgument unless the parts make up exactly the weight."""
-    count, dim = weight.shape
+    count, dim = model.get_parameter(key).shape
+    entries = quantized.entries_of(model, key, stored)
+    tensors = {own: stored[name].lazy for own, name in entries.items()}
+    dequantize = _DEQUANTIZE
+    if quantized.fits_quantizer(model, key, tensors):
+        dequantize += f"; or, {_LOAD_WHOLE}"
     if not names:
         raise _refusal(
             f"the checkpoint has no rows for {key}",
             "load a folder that save_pretrained has written. A Trainer's "
             "checkpoint that refers to a snapshot needs "
             "resume_from_checkpoint. If the rows are in a quantized layout, "
-            f"dequantize them; {_LOAD_WHOLE}",
+            + dequantize,
         )
     hint = "check that the checkpoint is complete, and fits the configuration"
     found = 0
@@ -299,7 +303,7 @@ def _row_files(
             raise _refusal(
                 f"{name} has the shape {shape} and the type {dtype}, but {key} "
                 f"has {dim} columns",
-                hint if dtype in _DTYPES else _DEQUANTIZE,
+                hint if dtype in _DTYPES else dequantize,
             )
         found += shape[0]
     if found != count:
@@ -313,17 +317,43 @@ def _row_files(
     try:
         scales = _core.find_scales(parts, [(stored[x].path, x) for x in others])
     except InvalidArgument as error:
-        raise _refusal(error.message, _DEQUANTIZE) from None
+        raise _refusal(error.message, dequantize) from None
     for name in () if scales else names:
         if (dtype := stored[name].lazy.get_dtype()) not in _DTYPES:
-            raise _refusal(f"{name} has the type {dtype}", _DEQUANTIZE)
+            raise _refusal(f"{name} has the type {dtype}", dequantize)
     stamps = {path: stored[name].stamp for path, name in (*parts, *scales)}
     return RowFiles(parts, tuple(sorted(scales)), (count, dim), stamps)
 
 
+def _check_scales_are_used(
+    model: Any, unused: Collection[str], tables: Collection[str]
+) -> None:
+    """Without a quantizer for an embedding, Transformers loads its codes as
+    values, and drops its scales."""
+    keys = {
+        f"{path}.weight"
+        for path, x in model.named_modules(remove_duplicate=False)
+        if isinstance(x, nn.Embedding)
+    }
+    keys |= {x for x, y in model.all_tied_weights_keys.items() if y in keys}
+    for key in sorted(keys.difference(tables)):
+        for own, name in quantized.entries_of(model, key, unused).items():
+            if quantized.is_scale(own):
+                raise _refusal(
+                    f"Transformers would load {key} without its scale {name}",
+                    f"{_DEQUANTIZE}; or, unless it is tied to an output layer, "
+                    "pass building a min_bytes below its size",
+                )
+
+
+def _is_recent() -> bool:
+    release = getattr(sys.modules.get("transformers"), "__version__", "0")
+    return tuple(map(int, release.split(".")[:2])) >= _RELEASE_MIN
+
+
 def _check_release() -> None:
-    release = sys.modules["transformers"].__version__
-    if tuple(map(int, release.split(".")[:2])) < _RELEASE_MIN:
+    if not _is_recent():
+        release = sys.modules["transformers"].__version__
         raise _refusal(
             f"Transformers {release} cannot leave an embedding in its files",
             "upgrade to {}.{} or later; {}".format(*_RELEASE_MIN, _LOAD_WHOLE),

@@ -5,15 +5,22 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
+import torch
 from torch import nn
 
 from paramo.torch.messages import say
 
 _STORED_NAME = "_paramo_stored_name"
+_STORED_LAYOUT = "_paramo_stored_layout"
 _WAS_QUANTIZED = "_paramo_was_quantized"
+_CODES = {torch.int8: "I8", torch.uint8: "U8", torch.float8_e4m3fn: "F8_E4M3"}
+# The names of client/import/scales.cc, within a module or one of its parts.
+_SCALE = re.compile(
+    r"(\w+\.)?(scales?|qscale_weight|(weight|embedding)_scale(_inv)?)"
+)
 
 
 @contextlib.contextmanager
@@ -34,6 +41,10 @@ def keeping_embeddings(
         for name, x in other.named_parameters(recurse=False):
             if x.element_size() == 1:
                 vars(module).setdefault(_STORED_NAME, name)
+        vars(module)[_STORED_LAYOUT] = {
+            name: (list(x.shape), _CODES.get(x.dtype))
+            for name, x in other.state_dict().items()
+        }
         model.set_submodule(path, module)
         # A pattern, because a model may be loaded with or without its head.
         own = re.escape(path.removeprefix(prefix))
@@ -50,6 +61,32 @@ def stored_key(model: nn.Module, key: str) -> str:
     path, dot, own = key.rpartition(".")
     name: str = vars(model.get_submodule(path)).get(_STORED_NAME, own)
     return path + dot + name
+
+
+def entries_of(model: Any, key: str, names: Collection[str]) -> dict[str, str]:
+    """Returns the `names` that are in the weight's module, by their own parts.
+    Besides the rows, these may be scales or a reference to a snapshot."""
+    own = key.removeprefix(f"{model.base_model_prefix}.").removesuffix("weight")
+    found = {f".{name}".partition(f".{own}")[2]: name for name in names}
+    found.pop("", None)
+    return found
+
+
+def is_scale(own_name: str) -> bool:
+    return bool(_SCALE.fullmatch(own_name))
+
+
+def fits_quantizer(
+    model: nn.Module, key: str, tensors: Mapping[str, Any]
+) -> bool:
+    """Whether the quantizer's own module would load exactly these tensors,
+    which are slices of safetensors files."""
+    layout = {}
+    for name, x in tensors.items():
+        code = x.get_dtype() if x.get_dtype() in _CODES.values() else None
+        layout[name] = x.get_shape(), code
+    module = model.get_submodule(key.rpartition(".")[0])
+    return layout == vars(module).get(_STORED_LAYOUT)
 
 
 def without_scales(transform: Any) -> Any:

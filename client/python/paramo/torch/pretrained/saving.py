@@ -73,6 +73,9 @@ def save_pretrained(
         **options,
     )
     if callers.trainer_saves_checkpoint():
+        if _lost_ties(model):
+            own = model.state_dict() if state_dict is None else state_dict
+            state_dict = _separated(model, own)
         # A Trainer resumes with `load_state_dict`, which converts no names.
         plain(save_directory, state_dict=state_dict, save_original_format=False)
         return
@@ -90,7 +93,7 @@ def save_pretrained(
     tables = _tables(model)
     with contextlib.ExitStack() as stack:
         stack.enter_context(quantized.saveable(model))
-        for module in tables.values():
+        for module in set(tables.values()):
             stack.enter_context(module._leaving_rows_out())
         if state_dict is None:
             state = _dense_state(model, writes)
@@ -99,7 +102,9 @@ def save_pretrained(
         else:
             state = dict(state_dict)
             tables = {k: x for k, x in tables.items() if _take(state, k, x)}
-        save_dense = functools.partial(plain, state_dict=state)
+        save_dense = functools.partial(
+            plain, state_dict=_separated(model, state)
+        )
         if writes:
             _write(model, Path(save_directory), save_dense, tables, options)
         else:
@@ -129,8 +134,42 @@ def _tables(model: nn.Module) -> dict[str, TableModule]:
     """Returns the converted embeddings by their prefixes in a state dict."""
     return {
         f"{path}.".replace(f"{private.RECOMPUTED}.", ""): module
-        for path, module in model.named_modules()
+        for path, module in model.named_modules(remove_duplicate=False)
         if isinstance(module, TableModule) and module._rows.spec.is_bounded
+    }
+
+
+def _lost_ties(model: Any) -> set[str]:
+    """Returns the keys that share another's tensor, but will not after a load.
+
+    `tie_word_embeddings` governs all ties, such as that of BART's encoder and
+    decoder. Transformers would save such a tensor under one name only.
+    """
+    kept = model.get_expanded_tied_weights_keys(all_submodels=True)
+    find = model.get_parameter_or_buffer
+    lost = {
+        key
+        for key, source in _ties(model).items()
+        if key not in kept and find(key) is find(source)
+    }
+    if not lost:
+        return lost
+    # The configuration of T5 turns the flag on again.
+    loaded = model.config.from_dict(model.config.to_dict())
+    return set() if getattr(loaded, "tie_word_embeddings", False) else lost
+
+
+def _ties(model: Any) -> dict[str, str]:
+    """Returns the source of each key that the model's construction tied."""
+    return getattr(model, "all_tied_weights_keys", {})
+
+
+def _separated(model: Any, state: Mapping[str, Any]) -> dict[str, Any]:
+    """Copies the tensors of `_lost_ties`, so that Transformers saves them."""
+    lost = _lost_ties(model)
+    return {
+        key: x.clone() if key in lost and type(x) is Tensor else x
+        for key, x in state.items()
     }
 
 
@@ -172,7 +211,7 @@ def _entries(
     model: Any, key: str, rows: Rows, converts: bool
 ) -> dict[str, tensor_file.Entry]:
     """Finds a table's parts by converting a tensor without values."""
-    source = getattr(model, "all_tied_weights_keys", {}).get(key)
+    source = None if key in _lost_ties(model) else _ties(model).get(key)
     is_repeated = source and model.get_parameter(source) is rows.gradient.handle
     if is_repeated or key in (model._keys_to_ignore_on_save or ()):
         return {}

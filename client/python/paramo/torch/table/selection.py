@@ -33,7 +33,10 @@ class _Obstacle(NamedTuple):
     remedy: str = ""
 
     def refusal(self, name: str) -> Exception:
-        dense = "pass tables= without it, for a dense parameter in memory"
+        dense = (
+            "pass tables= without it, for a dense parameter in memory. If no "
+            'table remains, also replace dense="external" with dense="servers"'
+        )
         return invalid(
             f"{name!r} cannot be a table, because {self.reason}",
             f"{self.remedy}; or {dense}" if self.remedy else dense,

@@ -14,9 +14,15 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from paramo.torch.messages import invalid
 from paramo.torch.table.initial.built import record_of
 from paramo.torch.table.initial.resized_files import ResizedFiles
-from paramo.torch.tensor.virtual import resize_refusal
+
+# A resumed table would not read the added rows from the files.
+HOW_TO_RESIZE = (
+    "to keep the trained weights, call save_pretrained on the trained model, "
+    'load that folder, resize it before distribute, and pass existing="reset"'
+)
 
 
 def watch(undo: contextlib.ExitStack) -> None:
@@ -61,7 +67,9 @@ def _get_resized_embeddings(
         return module
     shape = count, weight.shape[1]
     if record is None:
-        raise resize_refusal(weight.shape, shape)
+        raise invalid(
+            f"a table of {len(weight):,} rows cannot be resized", HOW_TO_RESIZE
+        )
     resized = record.resized(count)
     if record.files:
         draws = count > len(weight) and not mean_resizing
