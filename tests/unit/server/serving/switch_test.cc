@@ -64,7 +64,11 @@ class Publisher {
     });
   }
 
-  uint64_t RollBack() { return Move(&versions::VersionList::RollBack); }
+  uint64_t RollBack() {
+    return Move([](versions::VersionList& list, versions::AliasMove& move) {
+      return list.RollBack(move);
+    });
+  }
 
  private:
   static RowValues MakeRecordRows() {
