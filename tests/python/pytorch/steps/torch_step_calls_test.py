@@ -71,6 +71,9 @@ def with_modules(tables):
     return Recommender(tables), list(torch.randint(50, (STEPS, tables, 8)))
 
 
+@pytest.mark.skipif(
+    torch.__version__ < "2.14", reason="the limits include PyTorch's own calls"
+)
 @pytest.mark.parametrize("prefetches", [False, True])
 @pytest.mark.parametrize("setting", SETTINGS)
 def test_a_step_has_few_calls(address, name, setting, prefetches):
