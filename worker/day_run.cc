@@ -5,6 +5,7 @@
 #include <string>
 #include <utility>
 
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "client/model/version_operations.h"
 #include "common/base/fault_point.h"
@@ -107,6 +108,15 @@ class DayRun {
     if (status.ok() && facts.job && facts.job->phase == JobPhase::kStopped) {
       return absl::CancelledError(absl::StrCat(
           "job ", job_.job, " was stopped, so the day is unfinished"));
+    }
+    // The coordinator refuses a job with another job file or other rows.
+    if (absl::IsAlreadyExists(status) &&
+        (absl::StrContains(status.message(), " definition: ") ||
+         absl::StrContains(status.message(), "'s data differ from"))) {
+      status = absl::FailedPreconditionError(absl::StrCat(
+          "another day of model ", job_.table_prefix,
+          " is running; repeat this command after that day. The workers of one "
+          "day need the same files and job file"));
     }
     const bool may_be_race =
         (absl::IsFailedPrecondition(status) || absl::IsAlreadyExists(status)) &&

@@ -269,7 +269,7 @@ std::map<std::string, double> ParseRunMetrics(const std::string& run) {
   const Json json = ParseObject(run);
   const Json& stored = Member(json, "metrics");
   std::map<std::string, double> metrics;
-  if (Member(json, "phase") != "finished" || !stored.is_object())
+  if (Member(json, "phase") == "unfinished" || !stored.is_object())
     return metrics;
   for (const auto& [name, value] : stored.items()) {
     if (value.is_number()) metrics[name] = value.get<double>();

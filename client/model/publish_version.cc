@@ -3,6 +3,7 @@
 // registry.
 #include <algorithm>
 #include <cmath>
+#include <ranges>
 #include <utility>
 
 #include "absl/strings/match.h"
@@ -157,6 +158,7 @@ class PublishAttempt {
       if (deadline_.passed()) {
         return absl::DeadlineExceededError("publishing took more than a day");
       }
+      InheritDayMetrics(list);
       PARAMO_ASSIGN_OR_RETURN(version_.number, list.Add(version_));
       list.keep = options_.keep.value_or(list.keep);
       expired = list.Expire();
@@ -267,7 +269,8 @@ class PublishAttempt {
     const auto run = saved.records.find("run");
     if (run == saved.records.end()) return;
     const RunRecord record = ParseRunRecord(run->second.value);
-    if (record.phase == "finished" &&
+    // A resume removes the phase, and keeps only the id of a finished run.
+    if (record.id != 0 && record.phase != "unfinished" &&
         !saved.model.manifest.worker_job.empty()) {
       version_.run_id = record.id;
       version_.day = record.day;
@@ -289,6 +292,19 @@ class PublishAttempt {
     } else {
       warnings_.push_back(absl::StrCat(
           "the version lacks the held-out figures: ", valid.message()));
+    }
+  }
+
+  // Only the registry has a day's figures on the reference rows.
+  void InheritDayMetrics(const versions::VersionList& list) {
+    const auto published = std::views::values(list.versions);
+    const auto first = std::ranges::find(published, version_.run_id,
+                                         &versions::Version::run_id);
+    if (version_.day == 0 || first == published.end()) return;
+    std::map<std::string, double> all = version_.metrics;
+    all.insert_range((*first).metrics);
+    if (versions::CheckAnnotations(all, "").ok()) {
+      version_.metrics = std::move(all);
     }
   }
 

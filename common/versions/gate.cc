@@ -55,6 +55,13 @@ GateVerdict JudgeVersion(const VersionList& list, const std::string& alias,
                 absl::StrCat("version ", version.number, " is not promoted to ",
                              alias, ", because ", *finding)};
   }
+  if (!earlier.empty() && version.metrics.contains(kTrainExamples) &&
+      !CompareLabels(version, earlier)) {
+    return {.notice = absl::StrCat(
+                "the gate could not compare the data of version ",
+                version.number, " with earlier days, because the versions of ",
+                alias, " lack those figures")};
+  }
   if (has_checked) return {};
   return {.notice = absl::StrCat("the gate could check nothing of version ",
                                  version.number,

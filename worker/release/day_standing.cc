@@ -65,6 +65,7 @@ class DayJudge {
     if (standing_.is_done || !standing_.refusal.empty() || input_.is_accepted) {
       return absl::OkStatus();
     }
+    if (!standing_.is_new_model) CompareWithEarlierGenerations();
     return CompareWithRollbacks();
   }
 
@@ -136,8 +137,9 @@ class DayJudge {
           "`, repeat this command, and then the commands of the later days");
     }
     return problem +
-           "It has no earlier version to return to, so to replace that day, "
-           "raise release.generation and train the days again";
+           "It has no earlier version of this generation to return to, so to "
+           "replace that day, raise release.generation and give the first run "
+           "the files of all days";
   }
 
   bool IsBefore(const versions::Version& version,
@@ -147,6 +149,28 @@ class DayJudge {
     if (version.generation != standing_.days.generation) return false;
     return version.last_days.empty() ||
            std::find(days.begin(), place, version.last_days.back()) != place;
+  }
+
+  // A generation's first run has the files of many days under one name.
+  void CompareWithEarlierGenerations() {
+    if (!standing_.start) return;
+    const auto is_own = [this](const versions::Day& day) {
+      return HasSameRows(day) ||
+             (!day.name.empty() && day.name == input_.day.name);
+    };
+    for (const uint64_t number : standing_.list.aliases.at(alias_)) {
+      const versions::Version& version = standing_.list.versions.at(number);
+      if (version.generation >= job_.release.generation ||
+          std::ranges::none_of(version.last_days, is_own)) {
+        continue;
+      }
+      standing_.refusal = absl::StrCat(
+          alias_, " had day ", input_.day.Label(), " in generation ",
+          version.generation, ", so the first run of generation ",
+          job_.release.generation,
+          " may have trained its rows. To train them anyway, ", HowToAccept());
+      return;
+    }
   }
 
   absl::Status CompareWithRollbacks() {
@@ -227,7 +251,7 @@ absl::StatusOr<DayInput> IdentifyDay(const versions::Registry& registry,
   PARAMO_ASSIGN_OR_RETURN(const versions::VersionList list, registry.Fetch());
   ColumnSets earlier;
   for (const auto& [number, version] : list.versions) {
-    if (version.generation != job.release.generation) continue;
+    if (version.generation > job.release.generation) continue;
     earlier.emplace(std::from_range, std::views::keys(version.gate.columns));
   }
   DayInput input;

@@ -68,7 +68,7 @@ def test_a_promoted_day_is_repaired_as_its_refusal_says(local, name):
     assert "other rows" in train(1, "--day=b", status=NOT_PROMOTED)
     assert "moved back" in train(1, "--day=e", status=NOT_PROMOTED)
     assert "same rows as day d" in train(3, "--day=e", status=NOT_PROMOTED)
-    assert "generation" in train(8, "--day=a", status=NOT_PROMOTED)
+    assert "files of all days" in train(8, "--day=a", status=NOT_PROMOTED)
     assert cli(local, "model", "versions", name)[-1]["days"] == list("abcd")
     listed = cli(local, "model", "versions", name, "--days=production")
     assert listed == [{"day": x} for x in "abcd"]
@@ -126,6 +126,35 @@ def test_an_erasure_brings_no_rolled_back_day_back(local, name):
     train(2, "--day=bad", status=NOT_PROMOTED)
     train(3, "--day=next")
     assert production(name).days == ["good", "next"]
+
+
+def test_the_gate_knows_production_after_an_erasure(local, name):
+    make_rows(0).to_csv("reference.csv", index=False)
+    write_job(name, gate={"reference": "reference.csv"})
+    train(1)
+    figures = production(name).metrics
+    cli(local, "model", "resume", name, "production", "--yes")
+    cli(local, "model", "publish", name)
+    cli(local, "model", "unalias", name, "production")
+    cli(local, "model", "promote", name, 2)
+    assert cli(local, "model", "prune", name, "--keep=1")["deleted"] == [1]
+    assert production(name).metrics == figures
+    rows = make_rows(2)
+    few = rows.assign(click=rows.click.where(rows.index % 10 == 0, 0))
+    assert "share of positives" in train(few, status=NOT_PROMOTED)
+    assert "`price`" in train(rows.assign(price=0), status=NOT_PROMOTED)
+    assert "the gate could" not in train(rows)
+
+
+def test_a_day_says_that_production_has_no_figures(local, cluster, name):
+    write_job(name)
+    train(1)
+    # Like a version that release 0.11.0 published after a resume.
+    paramo.Records(cluster, f"{name}.model").commit({"run": None})
+    cli(local, "model", "publish", name)
+    cli(local, "model", "unalias", name, "production")
+    cli(local, "model", "promote", name, 2)
+    assert "could not compare" in train(2)
 
 
 def test_broken_days_are_refused_and_odd_ones_are_not(name):
@@ -199,6 +228,12 @@ def test_a_new_generation_must_beat_production(local, name):
     assert figures["reference_alias_loss"] > figures["reference_loss"] == own
     train(3, "--day=c")
     assert production(name).days == ["b", "c"]
+    # The new model's first files may have included day a.
+    assert "in generation 1" in train(6, "--day=a", status=NOT_PROMOTED)
+    assert "in generation 1" in train(1, status=NOT_PROMOTED)
+    train(1, "--day=a", "--accept=a")
+    assert "joined job" not in day("--day=a")
+    assert production(name).days == ["b", "c", "a"]
     new_job = Path("job.yaml").read_text()
     write_job(name)
     assert "has generation 2" in train(4, status=NOT_PROMOTED)
