@@ -7,6 +7,7 @@ import json
 import os
 import secrets
 import select
+import socket
 import ssl
 import subprocess
 import threading
@@ -147,6 +148,11 @@ class ControlPlane:
 
         def follow():
             with contextlib.closing(self._connect(timeout=None)) as server:
+                # Python leaks a socket that is reset between the connection
+                # and its wrapping, as when the server is being killed.
+                server.sock = self._tls.wrap_socket(
+                    socket.socket(), server_hostname=server.host)
+                server.sock.connect((server.host, server.port))
                 server.request("GET", f"/api/v1/{path}&watch=true", headers={
                     "Authorization": f"Bearer {self._token}"})
                 objects.clear()
