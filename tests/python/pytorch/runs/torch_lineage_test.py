@@ -217,4 +217,4 @@ def test_a_load_before_a_reset_is_announced(cluster, name, capsys):
     remote.distribute(model, plain, **options).close()
     said = capsys.readouterr().err
     assert "weights: from the module" in said
-    assert "moments: from the checkpoint that was loaded before" in said
+    assert "moments: those that the optimizer had before the start" in said
