@@ -51,6 +51,7 @@ struct DayTotals {
     missing_keys.resize(format.fields());
     for (const std::set<std::string>& columns : earlier) {
       std::vector<bool> selected;
+      selected.reserve(names.size());
       for (const std::string& name : names) {
         selected.push_back(columns.contains(name));
       }
