@@ -168,9 +168,9 @@ add_tools_to_path() {
   PATH+=:$cache/arm-compiler/bin
 }
 
-# The environment extends the distribution's Python, which the module is built
-# for.
-make_venv() { /usr/bin/python3 -m venv --system-site-packages "$venv"; }
+# The module is built for the distribution's Python. The environment sees none
+# of the distribution's packages.
+make_venv() { /usr/bin/python3 -m venv "$venv"; }
 
 # The Parquet module is built against pyarrow, so it cannot wait for the other
 # tools. Sets arrow_dir.
