@@ -81,8 +81,23 @@ is_at_least() {
     printf '%s\n' "$1" "${BASH_REMATCH[0]}" | sort -CV
 }
 
+find_conda_client() { type -P micromamba || type -P mamba || type -P conda; }
+
+# Debian has no package of a conda client.
+micromamba_command() {
+  local platform=linux-64 sudo=
+  [ "$(uname -m)" != aarch64 ] || platform=linux-aarch64
+  [ "$(id -u)" = 0 ] || sudo="sudo "
+  echo "${sudo}apt-get update && ${sudo}apt-get install -y bzip2 curl &&" \
+    "curl -L https://micro.mamba.pm/api/micromamba/$platform/latest |" \
+    "${sudo}tar -xj -C /usr/local bin/micromamba"
+}
+
 check_toolchain() {
-  local compiler remedy="run deploy/toolchain, or see docs/start/install.md"
+  local compiler remedy="run deploy/toolchain, which makes GCC $gcc_version and"
+  remedy+=" CMake $cmake_version this machine's defaults"
+  find_conda_client >/dev/null ||
+    remedy+=". It needs micromamba, so first run: $(micromamba_command)"
   read -ra compiler <<<"${CXX:-c++}"
   is_at_least "$gcc_version" "${compiler[@]}" -dumpversion ||
     die "${compiler[*]} must be GCC $gcc_version or later; $remedy"
@@ -169,8 +184,17 @@ add_tools_to_path() {
 }
 
 # The module is built for the distribution's Python. The environment sees none
-# of the distribution's packages.
-make_venv() { /usr/bin/python3 -m venv "$venv"; }
+# of the distribution's packages. One that does is incomplete without them, so
+# it is emptied.
+make_venv() {
+  local options=()
+  is_venv_isolated || options=(--clear)
+  /usr/bin/python3 -m venv "${options[@]}" "$venv"
+}
+
+is_venv_isolated() {
+  grep -qsx 'include-system-site-packages = false' "$venv/pyvenv.cfg"
+}
 
 # The Parquet module is built against pyarrow, so it cannot wait for the other
 # tools. Sets arrow_dir.
@@ -179,7 +203,9 @@ install_arrow() {
   wanted=$(grep '^pyarrow==' "$root/deploy/requirements.txt")
   site=$venv/lib/$(basename "$(readlink -f /usr/bin/python3)")/site-packages
   arrow_dir=$site/pyarrow
-  [ ! -f "$site/${wanted/==/-}.dist-info/RECORD" ] || return 0
+  if is_venv_isolated && [ -f "$site/${wanted/==/-}.dist-info/RECORD" ]; then
+    return
+  fi
   say "installing $wanted into $venv"
   mkdir -p "$cache"
   {
@@ -220,16 +246,15 @@ install_from_conda() {
   local name=$1 program=$2 client
   shift 2
   if command -v "$program" >/dev/null; then return; fi
-  for client in micromamba mamba conda; do
-    command -v "$client" >/dev/null || continue
+  if client=$(find_conda_client); then
     say "installing $name into $cache/$name"
     rm -rf "${cache:?}/$name"  # what an interrupted installation left
     "$client" create -y -p "$cache/$name" --override-channels \
       -c conda-forge "$@" >"$log" 2>&1 || die_with_log "installing $name failed"
     return
-  done
-  say "the tests that need $program will be skipped: put it on PATH, or" \
-    "install micromamba, mamba or conda so that this script can fetch it"
+  fi
+  say "the tests that need $program will be skipped: put it on PATH, or let" \
+    "micromamba fetch it, after: $(micromamba_command)"
 }
 
 # Installs only the library, in the wheel's version. Sets nghttp2_dir.

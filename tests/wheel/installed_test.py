@@ -134,6 +134,7 @@ def test_the_dashboard_is_served():
             process.terminate()
 
 
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="pyarrow is too old")
 def test_the_worker_reads_parquet_with_pyarrow():
     rows = pa.table({"x": ["a", "b"] * 500, "y": [0, 1] * 500})
     pq.write_table(rows, "d.parquet")

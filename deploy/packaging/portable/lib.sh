@@ -25,8 +25,8 @@ conda_environment() {
   local prefix=$1 client verb=create
   shift
   [ "$*" != "$(cat "$prefix/installed" 2>/dev/null)" ] || return 0
-  client=$(type -P micromamba || type -P mamba || type -P conda) ||
-    die "this command needs micromamba, mamba or conda on PATH"
+  client=$(find_conda_client) ||
+    die "this command needs micromamba or conda; run: $(micromamba_command)"
   [ ! -d "$prefix/conda-meta" ] || verb=install
   say "installing $prefix"
   CONDA_OVERRIDE_GLIBC=2.28 "$client" "$verb" -y -p "$prefix" \

@@ -2,8 +2,8 @@
 
     deploy/python tests/bench/python/serving_bench.py [--rows 10000000]
 
-It needs Debian's redis-server, python3-redis and python3-hiredis, and about
-7 GiB of memory and 6 GiB of disk at the default size.
+It needs Debian's redis-server, `deploy/python -m pip install redis hiredis`,
+and about 7 GiB of memory and 6 GiB of disk at the default size.
 """
 
 import argparse

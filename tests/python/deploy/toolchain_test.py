@@ -31,6 +31,15 @@ def test_the_demo_refuses_an_old_cmake(tmp_path: Path) -> None:
     assert "must be CMake 4.4 or later; run deploy/toolchain" in line
 
 
+def test_a_stock_machine_gets_the_readmes_command() -> None:
+    (line,) = refusal(SOURCE / "deploy/demo", PATH="/usr/bin:/bin", CXX="")
+    assert "run deploy/toolchain" in line
+    commands = line.split("so first run: ")[1].replace("sudo ", "")
+    readme = (SOURCE / "README.md").read_text().replace("sudo ", "")
+    for command in commands.replace("aarch64", "64").split(" && "):
+        assert command in readme
+
+
 def test_cmake_refuses_an_old_compiler(tmp_path: Path) -> None:
     lines = refusal(
         "cmake", "-GNinja", SOURCE, f"-B{tmp_path}", CXX=OLD_COMPILER
