@@ -15,17 +15,17 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: buildpack-deps:bookworm-scm
+      image: buildpack-deps:bookworm-scm  # only Debian 12 runs all tests
       # The tests of several hosts create network namespaces.
       options: --privileged --init --shm-size=12g
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: git config --global --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: deploy/toolchain
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v6
         with:
           path: ~/.cache/ccache
           key: ccache-x86-${{ github.sha }}

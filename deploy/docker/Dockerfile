@@ -3,13 +3,13 @@
 #   export DOCKER_BUILDKIT=1
 #   docker build -f deploy/docker/Dockerfile -t paramo:0.12.0 .
 #   docker build -f deploy/docker/Dockerfile -t paramo:0.12.0-cuda --target cuda \
-#       --build-arg BASE=nvidia/cuda:13.0.1-devel-ubuntu24.04 .
+#       --build-arg BASE=nvidia/cuda:13.5.0-devel-ubuntu24.04 .
 #
 # `--build-arg PARQUET=ON` adds the Parquet module and Apache Arrow to either.
 
 # The programs and most libraries are those of the wheel. This image builds the
 # wheel, and provides the C library, BusyBox, cuBLAS and NCCL.
-ARG BASE=debian:12-slim
+ARG BASE=debian:13-slim
 # An image with /bin/micromamba, which installs the wheel's toolchain.
 ARG MICROMAMBA=mambaorg/micromamba:2
 # `compiled`, or `prebuilt` to use build/rootfs (deploy/helm/README.md).
@@ -23,6 +23,10 @@ COPY --from=micromamba /bin/micromamba /usr/local/bin/
 RUN apt-get update && \
     DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
         binutils busybox ca-certificates git libjs-chart.js unzip
+# Recent CUDA images lack NCCL, but have its package source.
+RUN if command -v nvcc && ! /sbin/ldconfig -p | grep libnccl.so.2; then \
+        apt-get install -y --no-install-recommends libnccl2; \
+    fi
 ARG PARQUET=OFF
 COPY deploy/requirements.txt /tmp/
 RUN if [ "$PARQUET" = ON ]; then \

@@ -2,7 +2,7 @@
 # Builds the image of deploy/helm/example, and runs it on this machine, because
 # PyTorch is too slow in the guest. Sourced.
 
-# Stands in for python:3.12-slim, with this machine's certificates for PyPI.
+# Stands in for python:3.15-slim, with this machine's certificates for PyPI.
 build_python_image() {
   local context=$work/context
   build_base_image

@@ -16,7 +16,7 @@ build_image() {
     >"$log" 2>&1 || die_with_log "building the image $name failed"
 }
 
-# Stands in for debian:12-slim, so that no registry is needed.
+# Stands in for debian:13-slim, so that no registry is needed.
 build_base_image() {
   if buildah inspect --type image localhost/debian &>/dev/null; then return; fi
   printf 'FROM scratch\nCOPY . /\nENV PATH=%s\n' \

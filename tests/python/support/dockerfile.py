@@ -29,7 +29,7 @@ zip -qry build/dist/paramo.whl paramo paramo.dist-info
 APT_GET = """
 for word; do
   case $word in
-    update | install | python3-pip | -*) ;;
+    update | install | libnccl2 | python3-pip | -*) ;;
     *) dpkg -s "$word" >/dev/null ;;
   esac
 done
