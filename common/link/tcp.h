@@ -28,7 +28,7 @@ class Endpoint {
 
   // From now on, links without TLS connect only processes of this user. It is
   // for protocols in which a peer presents no secret.
-  // Errors: no descriptor is free
+  // Errors: those of UserCheck::Make
   absl::Status RefuseOtherUsers();
 
   // Returns null if the caller must first wait for AcceptEvent.

@@ -6,7 +6,8 @@ paramo_library(common/transport
     client/client_stream.cc client/control_channel.cc client/data_client.cc
     client/state_delta.cc client/state_reader.cc client/state_watch.cc
     server/access_control.cc server/allowed_users.cc server/refusal_dialogue.cc
-    server/refused_clients.cc server/socket_owners.cc server/user_check.cc
+    server/refused_clients.cc server/socket_owners.cc server/socket_table.cc
+    server/user_check.cc
     server/acceptor.cc server/advertise.cc server/broadcast.cc server/connections.cc
     server/data_server.cc server/health.cc server/insecure.cc server/listen.cc
     server/loop_group.cc

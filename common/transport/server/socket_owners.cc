@@ -10,6 +10,7 @@
 #include <utility>
 
 #include "common/base/status.h"
+#include "common/transport/server/socket_table.h"
 
 namespace paramo {
 namespace {
@@ -63,9 +64,12 @@ absl::StatusOr<SocketOwners> SocketOwners::Open(int listener) {
     return ErrnoStatus(errno, "cannot open a netlink socket");
   }
   SocketOwners owners(std::move(netlink));
-  // A kernel without tcp_diag responds as if the socket did not exist.
-  const auto own = QueryAddress(listener, ::getsockname);
-  if (own.has_value() && owners.FindListener(*own).has_value()) return owners;
+  if (const auto own = QueryAddress(listener, ::getsockname)) {
+    if (owners.FindListener(*own).has_value()) return owners;
+    // A kernel without tcp_diag responds as if the socket did not exist.
+    owners.netlink_ = Descriptor();
+    if (owners.FindListener(*own).has_value()) return owners;
+  }
   return absl::UnimplementedError(
       "this kernel cannot name the user of a connection");
 }
@@ -79,6 +83,7 @@ std::optional<uid_t> SocketOwners::FindPeer(int socket) const {
 
 std::optional<uid_t> SocketOwners::Find(const sockaddr_storage& local,
                                         const sockaddr_storage& remote) const {
+  if (!netlink_.valid()) return ReadOwnerFromProc(local, remote);
   DiagRequest request = {};
   request.header.nlmsg_len = sizeof request;
   request.header.nlmsg_type = SOCK_DIAG_BY_FAMILY;

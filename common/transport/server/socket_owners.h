@@ -1,5 +1,6 @@
 // Asks the kernel which user owns a TCP socket. SO_PEERCRED does that only for
-// Unix sockets, so this uses sock_diag(7), which needs no privilege.
+// Unix sockets, so this uses sock_diag(7), which needs no privilege. A kernel
+// without it is asked through socket_table.h, which is slower.
 #pragma once
 
 #include <sys/socket.h>
@@ -17,7 +18,7 @@ namespace paramo {
 class SocketOwners {
  public:
   // `listener` is a listening TCP socket, with which the kernel is tested.
-  // Errors: UNIMPLEMENTED  the kernel does not name owners, as under gVisor
+  // Errors: UNIMPLEMENTED  the kernel names owners in neither way
   //         others         no descriptor or memory is free
   static absl::StatusOr<SocketOwners> Open(int listener);
 
@@ -35,7 +36,7 @@ class SocketOwners {
   std::optional<uid_t> Find(const sockaddr_storage& local,
                             const sockaddr_storage& remote) const;
 
-  Descriptor netlink_;
+  Descriptor netlink_;  // not valid if the kernel lacks sock_diag
 };
 
 }  // namespace paramo

@@ -109,11 +109,11 @@ absl::StatusOr<UserCheck> UserCheck::Make(const AllowedUsers& users,
   }
   absl::StatusOr<SocketOwners> owners = SocketOwners::Open(listener);
   if (absl::IsUnimplemented(owners.status())) {
-    LogWarning(
-        "%s, so every local user can read and change parameters; use TLS if "
-        "this machine is shared",
-        owners.status().message());
-    return check;
+    return absl::FailedPreconditionError(absl::StrCat(
+        owners.status().message(),
+        ", so every local user could read and change parameters. Use TLS "
+        "(docs/operate/security.md), or pass --insecure-listen if all users "
+        "of this machine are trusted"));
   }
   PARAMO_RETURN_IF_ERROR(owners.status());
   check.owners_ = *std::move(owners);

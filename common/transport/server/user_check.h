@@ -28,10 +28,10 @@ class UserCheck {
   // Allows everyone.
   UserCheck() = default;
 
-  // Allows everyone if `tls` is set, because certificates then decide. Also
-  // does so, and logs a warning, if the kernel cannot name users. `listener` is
-  // a listening socket.
-  // Errors: those of FindUserGroup; no descriptor is free
+  // Allows everyone if `tls` is set, because certificates then decide.
+  // `listener` is a listening socket.
+  // Errors: FAILED_PRECONDITION  the kernel cannot name users
+  //         those of FindUserGroup; no descriptor is free
   static absl::StatusOr<UserCheck> Make(const AllowedUsers& users,
                                         const tls::CredentialsPtr& tls,
                                         int listener);

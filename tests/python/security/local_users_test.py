@@ -1,13 +1,18 @@
 """Without TLS, other users of the machine have no access."""
 
 import contextlib
+import ctypes
+import errno
 import http.client
 import json
 import os
+import platform
 import pwd
 import socket
 import stat
+import struct
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
@@ -22,6 +27,7 @@ pytestmark = pytest.mark.skipif(
 )
 OTHER = pwd.getpwnam("nobody")
 GROUP = f"--allow-group={OTHER.pw_gid}"
+NETLINK_SOCK_DIAG = 4
 
 
 @contextlib.contextmanager
@@ -165,3 +171,69 @@ def test_a_gossip_peer_sends_nothing_to_another_user():
             link = socket.create_connection((host, int(port)), TIMEOUT)
         with link:
             assert link.recv(1) == b""  # An admitted peer gets a greeting.
+
+
+def deny_sock_diag():
+    """Makes this thread and its children fail to open a sock_diag socket."""
+    load, equals, result = 0x20, 0x15, 0x06
+    socket_call = {"x86_64": 41, "aarch64": 198}[platform.machine()]
+    program = [
+        (load, 0, 0, 0),
+        (equals, 0, 5, socket_call),
+        (load, 0, 0, 16),  # the first argument
+        (equals, 0, 3, socket.AF_NETLINK),
+        (load, 0, 0, 32),  # the third argument
+        (equals, 0, 1, NETLINK_SOCK_DIAG),
+        (result, 0, 0, 0x00050000 | errno.EPROTONOSUPPORT),
+        (result, 0, 0, 0x7FFF0000),  # allows the call
+    ]
+    code = ctypes.create_string_buffer(
+        b"".join(struct.pack("HBBI", *line) for line in program)
+    )
+    seccomp = struct.pack("HP", len(program), ctypes.addressof(code))
+    set_seccomp, filter_mode = 22, ctypes.c_ulong(2)
+    assert ctypes.CDLL(None).prctl(set_seccomp, filter_mode, seccomp) == 0
+    with pytest.raises(OSError, match="not supported"):
+        socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, NETLINK_SOCK_DIAG)
+
+
+@pytest.fixture
+def without_sock_diag():
+    """Yields a function that calls another as under gVisor."""
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(deny_sock_diag).result()
+        yield lambda *call: thread.submit(*call).result()
+
+
+def test_users_are_told_apart_without_sock_diag(
+    without_sock_diag, tmp_path, processes
+):
+    without_sock_diag(test_a_cluster_is_private, tmp_path)
+    without_sock_diag(test_a_flag_shares_a_cluster, tmp_path / "group", GROUP)
+    without_sock_diag(
+        test_a_serving_process_checks_both_ports, tmp_path, processes, []
+    )
+    without_sock_diag(test_gossip_peers_belong_to_one_user)
+    without_sock_diag(test_a_gossip_peer_sends_nothing_to_another_user)
+
+
+def test_a_kernel_that_names_no_user_needs_a_flag(without_sock_diag, tmp_path):
+    hide = 'mount -t tmpfs none /proc/$$/net && exec "$0" "$@"'
+    command = ["unshare", "--mount", "sh", "-c", hide]
+    command += [binary("paramo-coordinator"), "--listen=127.0.0.1:0"]
+    command += [f"--data-dir={tmp_path}/data", f"--ready-file={tmp_path}/ready"]
+
+    def check():
+        done = subprocess.run(
+            command, capture_output=True, text=True, timeout=TIMEOUT
+        )
+        assert done.returncode != 0
+        assert "cannot name the user" in done.stderr
+        assert "--insecure-listen" in done.stderr
+        with subprocess.Popen([*command, "--insecure-listen"]) as coordinator:
+            try:
+                wait_until((tmp_path / "ready").exists)
+            finally:
+                coordinator.terminate()
+
+    without_sock_diag(check)

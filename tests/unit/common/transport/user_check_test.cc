@@ -7,10 +7,12 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include <optional>
 #include <string>
 #include <utility>
 
 #include "common/transport/server/listen.h"
+#include "common/transport/server/socket_table.h"
 
 namespace paramo {
 namespace {
@@ -86,15 +88,27 @@ TEST_F(UserCheckTest, DoesNotTakeAClosedSocketForRoots) {
   EXPECT_EQ(Judge(), Verdict::kUnknown);
 }
 
-// The kernel knows no owner of a socket that is not bound, as under gVisor.
-TEST_F(UserCheckTest, WarnsAndAllowsEveryoneIfTheKernelNamesNoOwner) {
+TEST_F(UserCheckTest, ProcNamesTheOwnerOfAnOpenSocketOnly) {
+  ConnectAs(kOtherUser);
+  sockaddr_storage own = {};
+  sockaddr_storage peer = {};
+  socklen_t bytes = sizeof own;
+  getsockname(accepted_.get(), reinterpret_cast<sockaddr*>(&own), &bytes);
+  getpeername(accepted_.get(), reinterpret_cast<sockaddr*>(&peer), &bytes);
+  EXPECT_EQ(ReadOwnerFromProc(peer, own), kOtherUser);
+  EXPECT_EQ(ReadOwnerFromProc(own, {}), uid_t{0});
+  EXPECT_EQ(ReadOwnerFromProc(peer, {}), std::nullopt);
+  client_ = Descriptor();
+  EXPECT_EQ(ReadOwnerFromProc(peer, own), std::nullopt);
+}
+
+// The kernel knows no owner of a socket that is not bound.
+TEST_F(UserCheckTest, NeedsAFlagIfTheKernelNamesNoOwner) {
   const Descriptor unbound(socket(AF_INET, SOCK_STREAM, 0));
-  ::testing::internal::CaptureStderr();
-  const auto check = UserCheck::Make({}, nullptr, unbound.get());
-  const std::string log = ::testing::internal::GetCapturedStderr();
-  ASSERT_TRUE(check.ok()) << check.status();
-  EXPECT_TRUE(check->allows_everyone());
-  EXPECT_NE(log.find("cannot name the user"), std::string::npos) << log;
+  const absl::Status status =
+      UserCheck::Make({}, nullptr, unbound.get()).status();
+  EXPECT_TRUE(absl::IsFailedPrecondition(status)) << status;
+  EXPECT_TRUE(UserCheck::Make({.everyone = true}, nullptr, unbound.get()).ok());
 }
 
 }  // namespace
