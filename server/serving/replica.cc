@@ -118,6 +118,7 @@ struct Replica::Parts {
                 .scores = !options.http_listen.empty()},
                metrics),
         pool(loader, options.grace, clock, metrics),
+        widths(registry, options.model),
         follower(
             registry, pool, peer_watch,
             {.reference = options.version == 0 ? options.alias
@@ -133,6 +134,7 @@ struct Replica::Parts {
                              .search_queue = search_queue,
                              .loader = loader,
                              .pool = pool,
+                             .widths = widths,
                              .peers = peers,
                              .follower = follower,
                              .clock = clock,
@@ -259,6 +261,7 @@ struct Replica::Parts {
   Peers peers;
   VersionLoader loader;
   VersionPool pool;
+  WidthHistory widths;
   Follower follower;
   const rpc::Service service;
   const MetricsRegistry::Token healthy = metrics.AddGaugeFunction(
@@ -289,8 +292,10 @@ absl::StatusOr<std::unique_ptr<Replica>> Replica::Start(
   PARAMO_RETURN_IF_ERROR(parts->StartServer(options));
   PARAMO_RETURN_IF_ERROR(parts->StartHttp(options));
   PARAMO_RETURN_IF_ERROR(parts->StartScoring(options));
-  parts->follower.Start(
-      [self = parts.get()] { self->AdvanceTo(Parts::Phase::kReady); });
+  parts->follower.Start([self = parts.get()] {
+    self->widths.MarkOutdated();
+    self->AdvanceTo(Parts::Phase::kReady);
+  });
   return std::unique_ptr<Replica>(new Replica(std::move(parts)));
 }
 

@@ -66,6 +66,14 @@ absl::Status AnswerRead(RequestScope& scope,
   return absl::OkStatus();
 }
 
+absl::Status CheckQueryWidth(const RequestScope& scope,
+                             const v1::RetrieveRequest& request,
+                             WidthHistory& widths) {
+  if (request.dim() != 0) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const auto* table, scope.OpenTable(request.table()));
+  return widths.CheckUnchanged(*scope.version, *table);
+}
+
 // The handlers run on an event loop, and must not block.
 class ServingService {
  public:
@@ -105,8 +113,12 @@ class ServingService {
     const absl::Status room = options_.search_queue.CheckRoom(
         exchange->scope.Demand(MeasureSearch(exchange->request)));
     if (!room.ok()) return exchange->Conclude(room);
-    responder_.RespondOnThread<v1::RetrieveReply>(*std::move(exchange),
-                                                  AnswerRetrieve);
+    const auto answer = [this](RequestScope& scope, const auto& request,
+                               auto& out) -> absl::Status {
+      PARAMO_RETURN_IF_ERROR(CheckQueryWidth(scope, request, options_.widths));
+      return AnswerRetrieve(scope, request, out);
+    };
+    responder_.RespondOnThread<v1::RetrieveReply>(*std::move(exchange), answer);
   }
 
   void DescribeReplica(Call call, const std::string& /*bytes*/) {

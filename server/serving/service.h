@@ -7,6 +7,7 @@
 #include <functional>
 #include <string>
 
+#include "client/loading/width_history.h"
 #include "server/rpc/server.h"
 #include "server/serving/admission/backlog.h"
 #include "server/serving/admission/work_queue.h"
@@ -34,6 +35,7 @@ struct ServiceOptions {
   WorkQueue& search_queue;
   VersionLoader& loader;
   VersionPool& pool;
+  WidthHistory& widths;
   Peers& peers;
   const Follower& follower;
   const Clock& clock;
