@@ -150,6 +150,11 @@ monitoring:
     enabled: false
     labels: {grafana_dashboard: "1"}
 
+# The chart refuses to resize the memory of a server or serving pod in place,
+# because such restarts ignore the disruption budgets. If you may not create a
+# ValidatingAdmissionPolicy, set this, and resize one pod at a time.
+allowMemoryResize: false
+
 # Lets the upgrade to this revision, and no later one, make a change that the
 # chart refuses as unsafe. The refusal gives the number.
 forceRevision: 0

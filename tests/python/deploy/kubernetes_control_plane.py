@@ -24,14 +24,13 @@ CONTROLLERS = ("statefulset,deployment,replicaset,job,disruption,"
 UNUSED_GROUPS = [
     "autoscaling/v1", "autoscaling/v2",
     *(f"{name}.k8s.io/v1" for name in (
-        "admissionregistration", "authentication", "authorization",
-        "certificates", "flowcontrol.apiserver", "node", "rbac.authorization",
-        "resource"))]
+        "authentication", "authorization", "certificates",
+        "flowcontrol.apiserver", "node", "rbac.authorization", "resource"))]
 # These admit or change a request only according to objects that no test has.
 UNUSED_ADMISSION = (
     "CertificateApproval,CertificateSigning,CertificateSubjectRestriction,"
     "DefaultIngressClass,LimitRanger,MutatingAdmissionWebhook,ResourceQuota,"
-    "RuntimeClass,ValidatingAdmissionPolicy,ValidatingAdmissionWebhook")
+    "RuntimeClass,ValidatingAdmissionWebhook")
 # Helm exits before it has much garbage.
 BRIEF_GO = THRIFTY_GO | {"GOGC": "off", "GOMEMLIMIT": "500MiB"}
 GATES = "--feature-gates=DynamicResourceAllocation=false"

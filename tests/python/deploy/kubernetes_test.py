@@ -575,6 +575,32 @@ def test_gpu_workers_and_optional_fields_are_admitted(release):
     assert [len(r["from"]) for r in policy["spec"]["ingress"]] == [1, 2, 1, 1]
 
 
+def test_only_a_resize_that_restarts_no_replica_is_admitted(release):
+    release.apply(**ONE_SERVER, snapshots={"url": "s3://bucket/a"},
+                  serving={"shop": {"copies": 1}})
+
+    def resize(pod, container, **resources):
+        containers = [{"name": container, "resources": resources}]
+        return release.api.request(
+            "PATCH", f"{release.path}/pods/paramo-{pod}-0/resize?dryRun=All",
+            {"spec": {"containers": containers}})
+
+    more = {"memory": "3Gi"}
+    for pod in ("server", "server"), ("serve-shop", "serve"):
+        # The pod and the policy both take a moment to appear.
+        wait_until(lambda pod=pod: b"one pod at a time"
+                   in resize(*pod, limits=more)[1], period=0.3)
+        assert b"one pod at a time" in resize(
+            *pod, requests={"memory": "1Gi"})[1]
+        assert resize(*pod, requests={"cpu": "2"})[0] == 200
+    wait_until(lambda: resize("coordinator", "coordinator",
+                              requests=more)[0] == 200, period=0.3)
+
+    release.apply(allowMemoryResize=True)
+    wait_until(lambda: resize("server", "server", limits=more)[0] == 200,
+               period=0.3)
+
+
 def test_harmful_upgrades_are_refused_before_any_change(release):
     release.apply(replicationFactor=3,
                   server={"replicas": 6, "storage": {"size": "1.5Gi"}})

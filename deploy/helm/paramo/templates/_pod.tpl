@@ -91,7 +91,7 @@ image: {{ $values.image | default $image | quote }}
 imagePullPolicy: {{ $.Values.image.pullPolicy }}
 resources: {{- toYaml $resources | nindent 2 }}
 {{- if or $serves (eq $component "server") }}
-{{- /* These programs read their memory limit only at the start. */}}
+{{- /* These programs read their memory limit only at the start; see resize.yaml. */}}
 resizePolicy:
   - {resourceName: cpu, restartPolicy: NotRequired}
   - {resourceName: memory, restartPolicy: RestartContainer}
