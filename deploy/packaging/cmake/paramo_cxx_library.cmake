@@ -34,6 +34,9 @@ file(RELATIVE_PATH from_programs ${CMAKE_INSTALL_FULL_BINDIR} ${CMAKE_INSTALL_FU
 set_target_properties(${programs} paramo-bench PROPERTIES
   BUILD_WITH_INSTALL_RPATH ON INSTALL_RPATH_USE_LINK_PATH ON)
 set_property(TARGET ${programs} paramo-bench APPEND PROPERTY INSTALL_RPATH $ORIGIN/${from_programs})
+# Unlike DT_RUNPATH, DT_RPATH precedes LD_LIBRARY_PATH, where a conda environment may put an
+# older libstdc++. lib/paramo has nothing else, so the search for Arrow and CUDA is as usual.
+set_property(TARGET ${programs} paramo-bench APPEND PROPERTY LINK_OPTIONS LINKER:--disable-new-dtags)
 set_property(TARGET paramo_client APPEND PROPERTY INSTALL_RPATH $ORIGIN/paramo)
 
 # A user's program loads libstdc++ before libparamo.so can, so it links this copy too,

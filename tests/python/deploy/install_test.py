@@ -142,6 +142,18 @@ def test_a_default_install_uses_only_standard_directories(tmp_path):
     assert set(os.listdir()) == {"bin", "include", "lib", "share"}
 
 
+def test_the_programs_ignore_an_old_library_on_the_path(tmp_path):
+    run("cmake", "--install", BUILD, "--prefix", tmp_path,
+        "--component", "runtime")
+    (library,) = re.findall(r"(?m).*libstdc\+\+\.so\.6$",
+                            run("dpkg", "-L", "libstdc++6"))
+    Path("old").mkdir()
+    Path("old/libstdc++.so.6").symlink_to(library)
+    versions = [run(program, "--version", LD_LIBRARY_PATH=str(tmp_path / "old"))
+                for program in tmp_path.glob("bin/paramo*")]
+    assert [paramo.__version__ in text for text in versions] == [True] * 5
+
+
 def test_the_files_of_the_wheel_train(tmp_path):
     shutil.copytree(SOURCE / "client/python/paramo", "paramo")
     for part in ("python", "wheel"):
