@@ -58,8 +58,8 @@ class Rope {
   const std::optional<uint32_t>& crc32c() const { return crc32c_; }
   void set_crc32c(uint32_t crc) { crc32c_ = crc; }
 
-  // Makes it empty. Assigning a new Rope instead draws a false warning about
-  // uninitialized memory from GCC 12.
+  // Makes it empty, without the copy of the inline pieces that an assignment
+  // would make.
   void Clear() {
     pieces_.clear();
     owner_.reset();
