@@ -1,6 +1,5 @@
 """Bad certificates, reloading, revocation and `paramo certs`."""
 
-import datetime
 import json
 import os
 import shutil
@@ -225,11 +224,11 @@ def test_the_authority_rotates_without_a_failed_push(tmp_path):
             assert table.pull([1]) == -len(pushes)
         for process in PROCESSES:
             for file in ("tls.crt", "ca.crt"):
-                expiry = read_certificate(secure.node / file).not_valid_after
+                certificate = read_certificate(secure.node / file)
                 assert secure.metric(
                     process, "paramo_tls_certificate_expiry_timestamp_seconds"
                     f'{{file="{file}"}}'
-                ) == expiry.replace(tzinfo=datetime.UTC).timestamp()
+                ) == certificate.not_valid_after_utc.timestamp()
         secure.stop()
 
 
