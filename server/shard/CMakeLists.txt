@@ -7,7 +7,7 @@ paramo_library(server/shard
     holds.cc written_tables.cc quota_view.cc
     rounds/closed_round.cc rounds/key_numbers.cc rounds/round.cc
     rounds/round_durability.cc rounds/round_mean.cc rounds/round_memory.cc
-    rows/announced_rows.cc rows/largest_table.cc
+    rows/announced_rows.cc rows/expiry_lag.cc rows/largest_table.cc
     rows/cold_row_loader.cc rows/flush_progress.cc rows/paced_reader.cc
     rows/pulled_rows.cc rows/row_evictor.cc rows/row_expirer.cc
     rows/row_limiter.cc rows/row_residency.cc rows/row_trim.cc

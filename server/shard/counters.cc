@@ -68,6 +68,7 @@ ShardCounters::ShardCounters(MetricsRegistry& r)
       session_bytes(r.AddGauge(
           "paramo_session_bytes",
           "Memory for recognizing the repeated pushes of clients")),
+      expiry_lag(r),
       registry_(r) {
   for (size_t i = 0; i < refused.size(); ++i) {
     refused[i] = &r.AddCounter(

@@ -12,6 +12,7 @@
 #include "common/base/mutex.h"
 #include "common/metrics/metrics.h"
 #include "common/wire/section.h"
+#include "server/shard/rows/expiry_lag.h"
 
 namespace paramo {
 
@@ -47,6 +48,7 @@ struct ShardCounters {
   Gauge& round_deadlines;
   Gauge& waiting_for_commit;
   Gauge& session_bytes;
+  ExpiryLag expiry_lag;
   std::array<Counter*, wire::kReasonCount> refused;  // by reason
   // An estimate of the time that replaying the records so far would take,
   // without reading the log. Relaxed.

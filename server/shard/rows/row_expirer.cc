@@ -21,9 +21,18 @@ constexpr uint32_t kResidentPeriodSecondsMax = 600;
 // Candidates that cannot be fetched in this many ticks wait for the next scan.
 constexpr int kFetchWaitsMax = 100;
 
+// Null if the table was dropped or has lost its expiry.
+TableShard* FindExpiringTable(const ShardTables& tables, TableId id) {
+  TableShard* table = tables.Find(id);
+  const bool expires =
+      table != nullptr && table->config().expire_after_seconds > 0;
+  return expires ? table : nullptr;
+}
+
 }  // namespace
 
 struct RowExpirer::Reading {
+  TableId table = 0;
   absl::StatusOr<StoredKeys> found;
   std::atomic<bool> done{false};  // released after `found` is written
   int waits = 0;                  // ticks spent waiting for the candidates
@@ -33,21 +42,25 @@ RowExpirer::Batch RowExpirer::Next(const ShardTables& tables, uint32_t now,
                                    InUse in_use) {
   // The last batch stayed pinned so that its record needed no second fetch.
   if (reading_ == nullptr) candidates_.Release();
-  if (due_.empty() && tables.may_expire() &&
-      (now != checked_ || FaultPointsAreOn())) {
+  const bool is_new_second = now != checked_;
+  if (tables.may_expire() &&
+      (is_new_second || (FaultPointsAreOn() && resident_.empty()))) {
     FindDueTables(tables, now);
   }
-  if (due_.empty() && cold_due_.empty()) return {};
-  if (IsFaultPointHeld("server.trim.step")) return {};
-  Batch batch = NextCold(tables, now, in_use);
-  return batch.keys.empty() ? NextResident(tables, now, in_use) : batch;
+  Batch batch;
+  if (scanning() && !IsFaultPointHeld("server.trim.step")) {
+    batch = NextCold(tables, now, in_use);
+    if (batch.keys.empty()) batch = NextResident(tables, now, in_use);
+  }
+  if (is_new_second || !scanning()) ReportLag(tables, now);
+  return batch;
 }
 
 bool RowExpirer::HoldCandidates(const ShardTables& tables) {
   if (reading_ == nullptr || !reading_->done.load(std::memory_order_acquire)) {
     return false;
   }
-  TableShard* table = tables.Find(cold_due_.front());
+  TableShard* table = tables.Find(reading_->table);
   if (table == nullptr || !reading_->found.ok()) return false;
   ColdRowLoader::HeldRows held = loader_.Hold(*table, reading_->found->keys);
   candidates_ = std::move(held.pins);
@@ -56,59 +69,77 @@ bool RowExpirer::HoldCandidates(const ShardTables& tables) {
 }
 
 void RowExpirer::Reset() {
-  cold_due_.clear();
-  cold_from_ = 0;
-  records_max_.reset();
+  if (scanning()) checked_ = 0;
+  resident_ = {};
+  stored_ = {};
+  outgrown_.clear();
   reading_ = nullptr;
   candidates_.Release();
-}
-
-void RowExpirer::Suspend() {
-  if (scanning()) checked_ = 0;
-  due_.clear();
-  next_slot_ = 0;
-  Reset();
+  if (std::exchange(is_lagging_, false)) lag_.Set(this, "", 0);
 }
 
 void RowExpirer::FindDueTables(const ShardTables& tables, uint32_t now) {
+  const bool is_idle = resident_.empty();
   const auto is_due = [&](uint32_t period) {
     return now / period != checked_ / period ||
-           IsFaultPointHeld("server.trim.scan");
+           (is_idle && IsFaultPointHeld("server.trim.scan"));
   };
   for (const auto& [id, table] : tables.AllWithoutFinishing()) {
     if (table->config().expire_after_seconds == 0) continue;
     const uint32_t period =
         std::max(table->config().expire_after_seconds / 16, 1U);
-    if (is_due(std::min(period, kResidentPeriodSecondsMax))) due_.push_back(id);
-    if (is_due(period) && table->has_cold() && table->store() != nullptr &&
-        !std::ranges::contains(cold_due_, id)) {
-      cold_due_.push_back(id);
+    if (is_due(std::min(period, kResidentPeriodSecondsMax))) {
+      resident_.Request(id, now);
+    }
+    if (is_due(period) && table->has_cold() && table->store() != nullptr) {
+      stored_.Request(id, now);
     }
   }
   checked_ = now;
 }
 
+void RowExpirer::ReportLag(const ShardTables& tables, uint32_t now) {
+  uint32_t due_at = now;
+  const TableShard* latest = nullptr;
+  for (ExpiryScans* scans : {&resident_, &stored_}) {
+    for (const auto& [id, scan] : scans->by_table()) {
+      if (scan.due_at >= due_at) continue;
+      if (const TableShard* table = tables.Find(id)) {
+        latest = table;
+        due_at = scan.due_at;
+      }
+    }
+  }
+  if (latest != nullptr) {
+    lag_.Set(this, latest->config().name, now - due_at);
+  } else if (is_lagging_) {
+    lag_.Set(this, "", 0);
+  }
+  is_lagging_ = latest != nullptr;
+}
+
 RowExpirer::Batch RowExpirer::NextResident(const ShardTables& tables,
                                            uint32_t now, InUse in_use) {
-  if (due_.empty()) return {};
-  Batch batch{.table = due_.back(), .keys = {}};
-  if (const TableShard* table = tables.Find(batch.table)) {
+  if (resident_.empty()) return {};
+  Batch batch{.table = resident_.FindTurn(), .keys = {}};
+  resident_.EndTurn();
+  if (const TableShard* table = FindExpiringTable(tables, batch.table)) {
     const size_t most = DeletionBatchRows(*table);
     std::optional<KeySet> spared;
-    const uint64_t end = next_slot_ + kRowsScannedAtOnce;
-    table->ForEachExpired(next_slot_, end, now, [&](Key key) {
+    uint64_t& next_slot = resident_.by_table().at(batch.table).position;
+    const uint64_t end = next_slot + kRowsScannedAtOnce;
+    table->ForEachExpired(next_slot, end, now, [&](Key key) {
       if (batch.keys.size() == most) return;
       if (!spared) spared = in_use(batch.table);
       if (!spared->contains(key)) batch.keys.push_back(key);
     });
     if (batch.keys.size() == most) return batch;  // the slots may have more
-    next_slot_ = end;
+    next_slot = end;
     for (const TableShard::Part part : TableShard::kParts) {
       if (end < table->pool(part).slots()) return batch;
     }
   }
-  due_.pop_back();
-  next_slot_ = 0;
+  resident_.Finish(batch.table);
   return batch;
 }
 
@@ -116,16 +147,13 @@ RowExpirer::Batch RowExpirer::NextResident(const ShardTables& tables,
 // read. They are fetched and checked in memory.
 RowExpirer::Batch RowExpirer::NextCold(const ShardTables& tables, uint32_t now,
                                        InUse in_use) {
-  if (cold_due_.empty()) return {};
-  Batch batch{.table = cold_due_.front(), .keys = {}};
-  TableShard* table = tables.Find(batch.table);
-  if (table != nullptr && table->config().expire_after_seconds == 0) {
-    table = nullptr;  // altered during the scan
+  if (reading_ == nullptr) {
+    const std::optional<TableId> id = ChooseColdTable(tables);
+    if (!id) return {};
+    StartReading(*id, *tables.Find(*id), now);
   }
-  if (table != nullptr && reading_ == nullptr) {
-    if (!IsOutgrown(*table) && !reader_.TryTakeTurn(*table)) return {};
-    StartReading(*table, now);
-  }
+  Batch batch{.table = reading_->table, .keys = {}};
+  TableShard* table = FindExpiringTable(tables, batch.table);
   if (table != nullptr && !reading_->done.load(std::memory_order_acquire)) {
     return {};
   }
@@ -147,33 +175,57 @@ RowExpirer::Batch RowExpirer::NextCold(const ShardTables& tables, uint32_t now,
              ToString(reading_->found.status()));
   }
   reading_ = nullptr;
-  cold_from_ = next.value_or(0);
-  if (!next) {
-    cold_due_.erase(cold_due_.begin());
-    records_max_.reset();
+  if (next) {
+    stored_.by_table().at(batch.table).position = *next;
+  } else {
+    stored_.Finish(batch.table);
   }
   return batch;
+}
+
+// The table whose turn it is, once the server's pace allows its batch. Until
+// then, the tables that must not wait go first.
+std::optional<TableId> RowExpirer::ChooseColdTable(const ShardTables& tables) {
+  std::erase_if(stored_.by_table(), [&](const auto& scan) {
+    return FindExpiringTable(tables, scan.first) == nullptr;
+  });
+  if (stored_.empty()) return std::nullopt;
+  const TableId turn = stored_.FindTurn();
+  const TableShard& table = *tables.Find(turn);
+  if (IsOutgrown(turn, table) || reader_.TryTakeTurn(table)) {
+    stored_.EndTurn();
+    return turn;
+  }
+  for (const auto& [id, scan] : stored_.by_table()) {
+    if (IsOutgrown(id, *tables.Find(id))) return id;
+  }
+  return std::nullopt;
 }
 
 // Whether the table has grown during its scan, which must then not wait for
 // turns. A margin of one batch keeps all shards from starting at once. It is
 // not granted twice in a row, or the margins would add up without bound.
-bool RowExpirer::IsOutgrown(const TableShard& table) {
+bool RowExpirer::IsOutgrown(TableId id, const TableShard& table) {
   const uint64_t records = table.rows() + table.pending_keys();
-  if (!records_max_) {
-    const bool has_margin = !std::exchange(was_outgrown_, false);
-    records_max_ = records + (has_margin ? DeletionBatchRows(table) : 0);
+  std::optional<uint64_t>& records_max = stored_.by_table().at(id).records_max;
+  if (!records_max) {
+    const bool has_margin = outgrown_.erase(id) == 0;
+    records_max = records + (has_margin ? DeletionBatchRows(table) : 0);
   }
-  was_outgrown_ = was_outgrown_ || records > *records_max_;
-  return records > *records_max_;
+  if (records <= *records_max) return false;
+  outgrown_.insert(id);
+  return true;
 }
 
-void RowExpirer::StartReading(const TableShard& table, uint32_t now) {
+void RowExpirer::StartReading(TableId id, const TableShard& table,
+                              uint32_t now) {
   reading_ = std::make_shared<Reading>();
+  reading_->table = id;
   const uint32_t cutoff =
       now - std::min(now, table.config().expire_after_seconds);
   reader_.Read([reading = reading_, store = table.store(),
-                runs = table.stored_runs(), from = cold_from_, cutoff,
+                runs = table.stored_runs(),
+                from = stored_.by_table().at(id).position, cutoff,
                 limit = DeletionBatchRows(table)] {
     reading->found = FindUnusedSince(*store, *runs, from, cutoff, limit);
     reading->done.store(true, std::memory_order_release);

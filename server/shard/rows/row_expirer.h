@@ -10,6 +10,8 @@
 #include "absl/container/flat_hash_set.h"
 #include "absl/functional/function_ref.h"
 #include "server/shard/rows/cold_row_loader.h"
+#include "server/shard/rows/expiry_lag.h"
+#include "server/shard/rows/expiry_scans.h"
 #include "server/shard/rows/paced_reader.h"
 #include "server/shard/shard_tables.h"
 
@@ -26,8 +28,11 @@ class RowExpirer {
   using KeySet = absl::flat_hash_set<Key>;
   using InUse = absl::FunctionRef<KeySet(TableId)>;
 
-  RowExpirer(ColdRowLoader& loader, PacedReader reader)
-      : loader_(loader), reader_(reader) {}
+  RowExpirer(ColdRowLoader& loader, PacedReader reader, ExpiryLag& lag)
+      : loader_(loader), reader_(reader), lag_(lag) {}
+  ~RowExpirer() { Reset(); }
+  RowExpirer(const RowExpirer&) = delete;
+  RowExpirer& operator=(const RowExpirer&) = delete;
 
   // `now` is in seconds since 1970. `in_use` returns the keys of a table that
   // have an update on its way; those do not expire.
@@ -39,34 +44,33 @@ class RowExpirer {
   // again.
   bool HoldCandidates(const ShardTables& tables);
 
-  bool scanning() const { return !due_.empty() || !cold_due_.empty(); }
+  bool scanning() const { return !resident_.empty() || !stored_.empty(); }
 
-  // Abandons the scans in progress, and releases their rows.
+  // Abandons the scans in progress, and releases their rows. The next call of
+  // Next repeats them.
   void Reset();
-  // As Reset, and the next call of Next repeats the abandoned scans.
-  void Suspend();
 
  private:
   struct Reading;
 
   void FindDueTables(const ShardTables& tables, uint32_t now);
+  void ReportLag(const ShardTables& tables, uint32_t now);
   Batch NextResident(const ShardTables& tables, uint32_t now, InUse in_use);
   Batch NextCold(const ShardTables& tables, uint32_t now, InUse in_use);
-  bool IsOutgrown(const TableShard& table);
-  void StartReading(const TableShard& table, uint32_t now);
+  std::optional<TableId> ChooseColdTable(const ShardTables& tables);
+  bool IsOutgrown(TableId id, const TableShard& table);
+  void StartReading(TableId id, const TableShard& table, uint32_t now);
 
   ColdRowLoader& loader_;
   PacedReader reader_;
-  uint32_t checked_ = 0;  // `now` of the last FindDueTables
+  ExpiryLag& lag_;
+  uint32_t checked_ = 0;     // `now` of the last FindDueTables
+  bool is_lagging_ = false;  // `lag_` has an entry for this shard
 
-  std::vector<TableId> due_;  // the last one is being scanned in memory
-  uint64_t next_slot_ = 0;
-
-  std::vector<TableId> cold_due_;  // the first one is being scanned on disk
-  Key cold_from_ = 0;
-  std::optional<uint64_t> records_max_;  // of that table; see IsOutgrown
-  bool was_outgrown_ = false;            // during the latest such scan
-  std::shared_ptr<Reading> reading_;     // shared with the reading thread
+  ExpiryScans resident_;
+  ExpiryScans stored_;
+  absl::flat_hash_set<TableId> outgrown_;  // during their latest scan on disk
+  std::shared_ptr<Reading> reading_;       // shared with the reading thread
   RowPins candidates_;
 };
 

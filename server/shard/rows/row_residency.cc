@@ -28,7 +28,8 @@ RowResidency::RowResidency(ReplicatedState& state, Options options)
       announced_(tables_, loader_, options_.counters),
       evictor_(options_.shard_count, options_.store, options_.memory,
                options_.counters),
-      expirer_(loader_, PacedReader(options_.port, options_.clock)),
+      expirer_(loader_, PacedReader(options_.port, options_.clock),
+               options_.counters.expiry_lag),
       limiter_(tables_, options_.shard_count, loader_,
                PacedReader(options_.port, options_.clock)) {
   tables_.FreeLargeTablesWith(
@@ -321,7 +322,7 @@ void RowResidency::ChooseDeletions(
     state_.FinishRound();  // the limiter keeps pointers to its tables
     for (RowExpirer::Batch& batch : limiter_.Next(now, in_use)) remove(batch);
   }
-  if (!date.agreed) return expirer_.Suspend();
+  if (!date.agreed) return expirer_.Reset();
   RowExpirer::Batch batch = expirer_.Next(tables_, date.unix_seconds(), in_use);
   remove(batch);
 }

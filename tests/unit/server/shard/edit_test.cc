@@ -512,6 +512,60 @@ TEST(DeletionPaceTest, ExpiryDoesNotWaitOnceTheTableHasGrownByABatch) {
   EXPECT_LT(shard.RowsAfter({}, later), 1000U);
 }
 
+// Gives the shard a second table like the first, with evicted rows.
+const TableShard& AddEvictedTable(PacedShard& shard, size_t rows) {
+  constexpr TableId kOther = kTable + 1;
+  v1::Table other;
+  other.set_id(kOther);
+  other.set_version(1);
+  v1::TableSpec& spec = *other.mutable_spec();
+  spec.set_name("other");
+  spec.set_dim(kDim);
+  spec.mutable_rule()->set_name("sgd");
+  (*spec.mutable_rule()->mutable_params())["lr"] = 1;
+  spec.set_expire_after_seconds(kHour);
+  spec.set_memory_budget(shard->table().config().memory_budget);
+  shard->view().tables[kOther] = *MakeTableConfig(other);
+  shard->Apply();
+  std::vector<Key> keys;
+  for (Key key = 0; keys.size() < rows; ++key) {
+    if (ShardOf(kOther, key, kShardCount) == 2) keys.push_back(key);
+  }
+  wire::SectionHeader header = shard->Header();
+  header.table = kOther;
+  shard->Push(header, keys, std::vector<float>(rows * kDim, 1));
+  shard->FlushSome(rows);
+  return *shard->shard().table(kOther);
+}
+
+std::string DescribeExpiryLag(PacedShard& shard) {
+  std::string lags;
+  for (const MetricSample& sample : shard->metrics().Collect()) {
+    if (sample.name != "paramo_expiry_lag_seconds") continue;
+    lags += sample.labels + std::to_string(std::lround(sample.value));
+  }
+  return lags;
+}
+
+// The first table needs five batches. Each takes 4 x 4,096 x 6.352 us = 104 ms.
+TEST(DeletionPaceTest, ALongExpiryHoldsUpNoOtherAndShowsItsLag) {
+  constexpr absl::Duration kTurn = absl::Milliseconds(110);
+  CpuShare share(1);
+  PacedShard shard(share, 20000);
+  const TableShard& other = AddEvictedTable(shard, 200);
+  const uint32_t later = Now() + 2 * kHour;
+  shard.RowsAfter({}, later);
+  ASSERT_GE(other.rows(), 195U);
+  shard.RowsAfter(kTurn, later);
+  EXPECT_GE(shard.RowsAfter(kTurn, later), 10000U);
+  EXPECT_EQ(other.rows(), 0U);
+  shard.RowsAfter({}, later + 30);
+  EXPECT_EQ(DescribeExpiryLag(shard), R"({table="t"}30)");
+  for (int turn = 0; turn < 10; ++turn) shard.RowsAfter(kTurn, later + 30);
+  EXPECT_EQ(shard->table().rows(), 0U);
+  EXPECT_EQ(DescribeExpiryLag(shard), R"({table=""}0)");
+}
+
 TEST(DeletionPaceTest, ARowLimitWaitsForItsTurns) {
   CpuShare share(1);
   PacedShard shard(share, 200);

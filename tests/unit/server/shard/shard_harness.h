@@ -131,6 +131,7 @@ class ShardHarness {
   }
   ClusterView& view() { return view_; }
   ShardCounters& counters() { return counters_; }
+  const MetricsRegistry& metrics() const { return metrics_; }
   void Apply() {
     auto view = std::make_shared<const ClusterView>(view_);
     shard_->Post([this, view] { shard_->ApplyView(view); });
