@@ -14,6 +14,7 @@
 #include "common/base/log.h"
 #include "common/health/date_check.h"
 #include "common/health/disk_pace.h"
+#include "common/health/erasure_check.h"
 #include "common/health/findings.h"
 #include "common/health/job_check.h"
 #include "common/health/limit_check.h"
@@ -260,14 +261,7 @@ Result Replicas(const Observation& seen) {
   const auto servers =
       std::ranges::count(seen.state.servers(), false, &v1::Server::drained);
   if (wanted == 1 && servers > 1 && seen.state.replicas_are_default()) {
-    return Finding{
-        "", Verdict::kCare,
-        absl::StrCat("the cluster has grown to ", servers,
-                     " servers but keeps one replica, so the loss "
-                     "of any server loses rows"),
-        "the second replica follows once the servers are up and have "
-        "room for it; add disk space, or restart the coordinator with "
-        "--replicas 2 to force it or --replicas 1 to do without"};
+    return ExplainSingleReplica(seen.state);
   }
   return Good(absl::StrCat(wanted, " of each serving shard"));
 }
@@ -578,6 +572,7 @@ std::vector<Check> AllChecks() {
       {"snapshots", {"ParamoSnapshotTooOld"}, SnapshotAge},
       {"backups", {"ParamoSnapshotIncomplete"}, IncompleteBackups},
       {"schedules", {"ParamoSnapshotScheduleFailing"}, Schedules},
+      {"erasures", {"ParamoErasureLogNearlyFull"}, CheckErasureLogs},
       {"limits", {}, AgeLimits},
       {"certificates",
        {"ParamoCertificateExpiring", "ParamoCertificateReloadFailing"},

@@ -1,6 +1,10 @@
 #include "common/health/room_check.h"
 
+#include <algorithm>
+#include <vector>
+
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
 #include "common/health/shard_health.h"
 #include "paramo/v1/cluster.pb.h"
 
@@ -25,6 +29,22 @@ Names ListLacks(const v1::ClusterState& state,
   return names;
 }
 
+struct ObstacleText {
+  v1::ServerRoom::Obstacle obstacle;
+  const char* cause;  // the servers follow
+  const char* remedy;
+};
+
+constexpr ObstacleText kObstacleTexts[] = {
+    {v1::ServerRoom::MEMORY, "does not fit into the memory of ",
+     "raise the --memory-limit of those servers, or add servers"},
+    {v1::ServerRoom::DISK, "does not fit on the disk of ",
+     "add disk space or servers"},
+    {v1::ServerRoom::UNMEASURED_MEMORY, "waits for the upgrade of ",
+     "upgrade the servers, so that they report the memory that their shards "
+     "need"},
+};
+
 }  // namespace
 
 Names ListLackingRoom(const v1::ClusterState& state) {
@@ -45,6 +65,33 @@ std::string DescribeGraces(const v1::ClusterState& state) {
                                  server.grace_left_ms() / 1000, " s more"));
   }
   return names.empty() ? "" : "the repair waits for " + JoinNames(names);
+}
+
+Finding ExplainSingleReplica(const v1::ClusterState& state) {
+  std::string found = absl::StrCat(
+      "the cluster has grown to ",
+      std::ranges::count(state.servers(), false, &v1::Server::drained),
+      " servers but keeps one replica, so the loss of any server loses rows");
+  std::vector<std::string> remedies;
+  for (const auto& [obstacle, cause, remedy] : kObstacleTexts) {
+    Names names;
+    for (const v1::Server& server : state.servers()) {
+      if (server.room().second_replica_obstacle() != obstacle) continue;
+      names.push_back(NameServer(server));
+    }
+    if (names.empty()) continue;
+    absl::StrAppend(&found, "; a second replica ", cause, JoinNames(names));
+    remedies.emplace_back(remedy);
+  }
+  if (remedies.empty()) {
+    remedies.emplace_back(
+        "the second replica follows once the servers are up and have disk "
+        "space and memory for it");
+  }
+  remedies.emplace_back(
+      "or restart the coordinator with --replicas 2 to force the second "
+      "replica, or with --replicas 1 to do without");
+  return Finding{"", Verdict::kCare, found, absl::StrJoin(remedies, "; ")};
 }
 
 // The coordinator publishes only problems.

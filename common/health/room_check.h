@@ -1,4 +1,4 @@
-// Whether the disks have room for all replicas, also after losing a server.
+// Whether the servers have room for all replicas, also after losing a server.
 #pragma once
 
 #include <cstdint>
@@ -17,6 +17,9 @@ Names ListLackingRoom(const v1::ClusterState& state);
 
 // Names the servers that shards wait for, with their time left. May be empty.
 std::string DescribeGraces(const v1::ClusterState& state);
+
+// Says why several servers keep one replica, although nobody has chosen that.
+Finding ExplainSingleReplica(const v1::ClusterState& state);
 
 Result CheckRoom(const Observation& seen);
 

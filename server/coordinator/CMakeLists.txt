@@ -29,24 +29,25 @@ paramo_library(server/coordinator COLD
     placement/progress_judge.cc placement/copysets.cc placement/planner.cc
     placement/cluster_facts.cc placement/graces.cc placement/move_round.cc
     placement/rebalancer.cc placement/repair_round.cc placement/room_ledger.cc
-    placement/second_replica.cc
+    placement/second_replica.cc placement/server_sizes.cc
     placement/fences.cc placement/handover_turns.cc placement/shares.cc placement/zones.cc
     placement/replica_sets_return.cc placement/shard_evidence.cc recovery/recovery_records.cc
-    recovery/erased_keys.cc recovery/foreign_servers.cc
+    recovery/erasure_logs.cc recovery/foreign_servers.cc
     recovery/duplicates.cc recovery/rebuild.cc recovery/recovery.cc state_version.cc
     snapshots/agents.cc snapshots/job_checkpoint.cc snapshots/leveler.cc
     snapshots/manifest_builder.cc snapshots/publish.cc snapshots/schedules.cc
     snapshots/attempts.cc snapshots/scrubber.cc snapshots/selection.cc snapshots/upkeep.cc
+    snapshots/erasure_marks.cc snapshots/erasure_sharer.cc snapshots/written_stores.cc
     snapshots/cluster_cut.cc snapshots/copy_driver.cc snapshots/coverage.cc
     snapshots/group_pauses.cc snapshots/laggards.cc snapshots/losses.cc snapshots/primary_claim.cc
-    snapshots/outcomes.cc snapshots/snapshot_driver.cc snapshots/take_snapshot.cc
+    snapshots/operations.cc snapshots/outcomes.cc snapshots/snapshot_driver.cc snapshots/take_snapshot.cc
     tables/catalogue.cc tables/gradient_options.cc tables/table_spec.cc
     tables/quotas.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics
        paramo::common_health paramo::common_snapshot paramo::common_transport paramo::common_wire
   PRIVATE_DEPS paramo::common_rocks paramo::common_routing paramo::common_text paramo::common_versions
                paramo::common_rules paramo::common_update paramo::proto_etcd paramo::proto_grpc
-               paramo::common_config paramo_dashboard_files OpenSSL::Crypto paramo::server_federated RocksDB::rocksdb-shared)
+               paramo::common_config paramo_dashboard_files OpenSSL::Crypto paramo::server_copy paramo::server_federated RocksDB::rocksdb-shared)
 
 # The main also links the update rules, to check tables against them.
 paramo_binary(paramo-coordinator

@@ -193,6 +193,8 @@ StorageNews ReadStorageNews(const v1::StorageReport& report) {
         .staged_bytes = ReadByteCount(copy.staged_bytes()),
         .catch_up_lsn = copy.catch_up_lsn(),
         .catch_up_bytes = ReadByteCount(copy.catch_up_bytes())};
+    if (!copy.has_memory_bytes()) continue;
+    news.copies[copy.shard()].memory_bytes = ReadByteCount(copy.memory_bytes());
   }
   return news;
 }
@@ -229,6 +231,8 @@ void FillRoom(const ServerRoom& room, v1::ServerRoom& message) {
   message.set_loss_lacking_bytes(room.loss_lacking_bytes);
   message.mutable_discarded_shards()->Assign(room.discarded.begin(),
                                              room.discarded.end());
+  message.set_second_replica_obstacle(
+      static_cast<v1::ServerRoom::Obstacle>(room.second_replica_obstacle));
 }
 
 void FillMoves(const PendingMoves& moves, v1::PendingMoves& message) {

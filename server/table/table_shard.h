@@ -312,6 +312,9 @@ class TableShard {
     return budget_of(part).bytes();
   }
 
+  MemoryNeed EstimateNeed(Part part) const {
+    return budget_of(part).EstimateNeed();
+  }
   // See PoolBudget::slot_bytes.
   uint64_t slot_budget(Part part) const { return budget_of(part).slot_bytes(); }
   // For the decisions of memory_policy.h.

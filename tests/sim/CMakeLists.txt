@@ -7,7 +7,7 @@ foreach(source balance copysets placement planner zones
                cluster_facts graces handover_turns move_round rebalancer repair_round room_ledger shares
                replica_sets replica_sets_move replica_sets_return shard_evidence
                fences replica_sets_promote replica_sets_progress progress_judge
-               second_replica)
+               second_replica server_sizes)
   list(APPEND protocol ${PROJECT_SOURCE_DIR}/server/coordinator/placement/${source}.cc)
 endforeach()
 set(world checker.cc client.cc coordinator.cc disk.cc faults.cc

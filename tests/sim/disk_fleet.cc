@@ -139,6 +139,8 @@ void DiskFleet::Report(uint32_t server) {
         .staged_bytes = copy.staged,
         .catch_up_lsn = copy.lsn - std::min(copy.lsn, load_.log_seconds),
         .catch_up_bytes = copy.bytes / 8};
+    if (!one.reports_memory) continue;
+    news.copies[shard].memory_bytes = copy.bytes + load_.fixed_memory;
   }
   sets_->SetStorage(server, std::move(news));
 }

@@ -26,6 +26,7 @@ class DiskFleet {
   struct Disk {
     int64_t capacity = 0;
     int64_t memory = int64_t{1} << 40;
+    bool reports_memory = true;  // of its copies, unlike a server of 0.11.0
     std::string zone;
     std::string host;
     uint64_t incarnation = 1;
@@ -43,6 +44,7 @@ class DiskFleet {
     int64_t growth = 0;           // bytes per second and shard
     int64_t copy_rate = 100'000;  // bytes per second and copy
     Lsn log_seconds = 300;        // that a primary keeps
+    int64_t fixed_memory = 0;     // of a copy, besides its rows
   };
   struct Tally {
     int checkpoints = 0;  // completed

@@ -25,6 +25,7 @@ struct StorageNews {
     int64_t staged_bytes = 0;
     Lsn catch_up_lsn = 0;
     int64_t catch_up_bytes = 0;
+    std::optional<int64_t> memory_bytes = {};
   };
   int64_t capacity_bytes = 0;
   int64_t free_bytes = 0;

@@ -15,8 +15,8 @@ void Planner::SetReplicas(uint32_t replicas) {
 }
 
 bool Planner::UpdateShares(const std::map<uint32_t, Shares::Size>& sizes,
-                           int64_t total_bytes) {
-  const bool has_changed = shares_.Update(sizes, total_bytes);
+                           Shares::Size total) {
+  const bool has_changed = shares_.Update(sizes, total);
   are_copysets_outdated_ |= has_changed;
   return has_changed;
 }

@@ -33,7 +33,7 @@ class Planner {
   }
   // See Shares::Update.
   bool UpdateShares(const std::map<uint32_t, Shares::Size>& sizes,
-                    int64_t total_bytes);
+                    Shares::Size total);
 
   // Sets the servers that the next plan uses, ascending. Returns whether they,
   // their domains or the number of replicas differ from the last plan.

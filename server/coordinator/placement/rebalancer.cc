@@ -4,7 +4,7 @@
 #include <utility>
 
 #include "server/coordinator/placement/move_round.h"
-#include "server/coordinator/placement/second_replica.h"
+#include "server/coordinator/placement/server_sizes.h"
 
 namespace paramo {
 namespace {
@@ -58,7 +58,7 @@ void Rebalancer::PlanFirstPlacement(const ClusterFacts& facts) {
     if (server.TakesShards()) servers.push_back(id);
   }
   planner_.SetServers(std::move(servers));
-  FollowSizes(facts, RoomLedger(facts, {}, options_.forget_copies));
+  FollowSizes(facts, RoomLedger(facts, {}, options_.forget_copies), planner_);
   Replan(facts);
   planner_.Adopt();
 }
@@ -69,10 +69,7 @@ std::vector<ReplicaAction> Rebalancer::Decide(const ClusterFacts& facts,
   FollowServers(facts, now);
   // Repairs start at once. Whatever must wait is reviewed once in a round.
   const bool is_round = HasPassed(now - round_at_, kRoundPeriod);
-  if (is_round && ShouldAddSecondReplica(facts, now)) {
-    planner_.SetReplicas(2);
-    return {};
-  }
+  if (is_round && TryAddSecondReplica(facts, now)) return {};
   bool is_due = is_round;
   std::vector<ShardId> unsettled;
   for (ShardId shard = 0; shard < facts.sets.size(); ++shard) {
@@ -135,39 +132,22 @@ void Rebalancer::FollowServers(const ClusterFacts& facts, absl::Duration now) {
   Replan(facts);
 }
 
-// Returns whether a share has changed. Shares are relative, so they stay while
-// the size of a planned server is unknown, as after an election.
-bool Rebalancer::FollowSizes(const ClusterFacts& facts,
-                             const RoomLedger& ledger) {
-  std::map<uint32_t, Shares::Size> sizes;
-  for (const uint32_t id : planner_.servers()) {
-    const ServerFacts& server = facts.Of(id);
-    if (!server.IsUp()) return false;
-    if (!server.storage) continue;
-    const StorageNews& disk = *server.storage;
-    // The capacity at registration is rough, and suits only a new cluster.
-    const bool is_placed = facts.sets[0].epoch != 0;
-    if (server.unreported_since && (is_placed || disk.capacity_bytes == 0)) {
-      return false;
-    }
-    sizes[id] = {.disk = disk.capacity_bytes, .memory = disk.memory_bytes};
-  }
-  if (sizes.empty()) return false;
-  int64_t total = 0;
-  for (ShardId shard = 0; shard < facts.sets.size(); ++shard) {
-    total += ledger.SizeOf(shard) * planner_.replicas();
-  }
-  return planner_.UpdateShares(
-      sizes, total / std::ssize(planner_.servers()) * std::ssize(sizes));
-}
-
 // It waits no longer than the moves to a new server, which would be wasted.
-bool Rebalancer::ShouldAddSecondReplica(const ClusterFacts& facts,
-                                        absl::Duration now) const {
-  return options_.adds_second_replica && facts.replicas == 1 &&
-         !AwaitsReports(facts, now) &&
-         HasPassed(now - servers_changed_at_, kServersSettle) &&
-         HasRoomForSecondReplica(facts, planner_.zones(), planner_.servers());
+bool Rebalancer::TryAddSecondReplica(const ClusterFacts& facts,
+                                     absl::Duration now) {
+  if (!options_.adds_second_replica || facts.replicas != 1 ||
+      planner_.servers().size() < 2 ||
+      !HasPassed(now - servers_changed_at_, kServersSettle)) {
+    second_replica_obstacles_.clear();
+    return false;
+  }
+  std::optional<ReplicaObstacles> obstacles =
+      FindSecondReplicaObstacles(facts, planner_);
+  if (!obstacles) return false;
+  second_replica_obstacles_ = *std::move(obstacles);
+  if (!second_replica_obstacles_.empty()) return false;
+  planner_.SetReplicas(2);
+  return true;
 }
 
 // The plan starts from where the shards will be when the copies under way have
@@ -229,7 +209,7 @@ void Rebalancer::ForgetDiscards(const ClusterFacts& facts) {
 
 void Rebalancer::Move(const RoundFacts& round, RoomLedger& ledger) {
   // A file that fills a disk only briefly moves nothing.
-  if (FollowSizes(round.cluster, ledger)) {
+  if (FollowSizes(round.cluster, ledger, planner_)) {
     Replan(round.cluster);
     calm_since_.reset();
     is_balancing_ = false;
@@ -265,6 +245,9 @@ void Rebalancer::ReportRooms(const ClusterFacts& facts,
     room.discarded = std::move(discarded[id]);
     room.needs_room = lacking[id] > 0 || !room.discarded.empty() ||
                       (ledger.UseOf(id).unneeded > 0 && ledger.IsTight(id));
+    if (second_replica_obstacles_.contains(id)) {
+      room.second_replica_obstacle = second_replica_obstacles_.at(id);
+    }
     if (room != ServerRoom()) rooms_[id] = std::move(room);
   }
 }

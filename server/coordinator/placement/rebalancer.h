@@ -12,6 +12,7 @@
 #include "absl/time/time.h"
 #include "server/coordinator/placement/handover_turns.h"
 #include "server/coordinator/placement/repair_round.h"
+#include "server/coordinator/placement/second_replica.h"
 
 namespace paramo {
 
@@ -33,6 +34,7 @@ struct ServerRoom {
   int64_t lacking_bytes = 0;
   int64_t loss_lacking_bytes = 0;
   std::set<ShardId> discarded;
+  ReplicaObstacle second_replica_obstacle = ReplicaObstacle::kNone;
 
   friend bool operator==(const ServerRoom&, const ServerRoom&) = default;
 };
@@ -88,9 +90,7 @@ class Rebalancer {
   bool IsPlannable(const ClusterFacts& facts, uint32_t id,
                    absl::Duration now) const;
   void FollowServers(const ClusterFacts& facts, absl::Duration now);
-  bool FollowSizes(const ClusterFacts& facts, const RoomLedger& ledger);
-  bool ShouldAddSecondReplica(const ClusterFacts& facts,
-                              absl::Duration now) const;
+  bool TryAddSecondReplica(const ClusterFacts& facts, absl::Duration now);
   void Replan(const ClusterFacts& facts);
   void NoteCalm(const ClusterFacts& facts,
                 const std::vector<ShardId>& unsettled, absl::Duration now);
@@ -110,6 +110,7 @@ class Rebalancer {
   HandoverTurns handover_turns_;
   std::vector<MoveStage> stages_;  // by shard
   DiscardedCopies discarded_;
+  ReplicaObstacles second_replica_obstacles_;  // as last found
   std::map<uint32_t, ServerRoom> rooms_;
 
   bool is_plan_stale_ = false;  // shards have changed regardless of the plan

@@ -65,6 +65,21 @@ void RoomLedger::MeasureShards() {
   std::ranges::replace(sizes_, -1, known == 0 ? 0 : sum / known);
 }
 
+std::optional<int64_t> RoomLedger::EstimateShardMemory() const {
+  int64_t sum = 0;
+  int64_t known = 0;
+  bool has_unknown = false;
+  for (ShardId shard = 0; shard < sizes_.size(); ++shard) {
+    const StorageNews::Copy* copy = FindCopy(shard, set(shard).primary);
+    if (copy == nullptr) continue;
+    sum += copy->memory_bytes.value_or(0);
+    known += copy->memory_bytes.has_value();
+    has_unknown |= !copy->memory_bytes;
+  }
+  if (known > 0) return sum / known;
+  return has_unknown ? std::nullopt : std::optional<int64_t>(0);
+}
+
 void RoomLedger::Count(ShardId shard, int sign) {
   const ReplicaSet& now = set(shard);
   size_t useful = 0;

@@ -76,6 +76,9 @@ class RoomLedger {
 
   const Use& UseOf(uint32_t server) const { return uses_.at(server); }
   int64_t SizeOf(ShardId shard) const { return sizes_[shard]; }
+  // The memory for rows that one replica of an average shard needs. Empty if
+  // only servers that do not report it have shards.
+  std::optional<int64_t> EstimateShardMemory() const;
   // Null unless the server has reported an intact copy of this history.
   const StorageNews::Copy* FindCopy(ShardId shard, uint32_t server) const;
   // Whether a running server that is not full has an old copy of the shard, or

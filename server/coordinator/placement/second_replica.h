@@ -2,16 +2,28 @@
 #pragma once
 
 #include <cstdint>
-#include <vector>
+#include <map>
+#include <optional>
 
-#include "server/coordinator/placement/room_ledger.h"
-#include "server/coordinator/placement/zones.h"
+#include "server/coordinator/placement/cluster_facts.h"
+#include "server/coordinator/placement/planner.h"
 
 namespace paramo {
 
-// Returns whether every shard is whole with exactly one replica, and all shards
-// together can get another one on `servers`. Cost: O(shards * servers).
-bool HasRoomForSecondReplica(const ClusterFacts& facts, const Zones& zones,
-                             const std::vector<uint32_t>& servers);
+// The values of ServerRoom.Obstacle in cluster.proto.
+enum class ReplicaObstacle : uint8_t {
+  kNone = 0,
+  kDisk = 1,
+  kMemory = 2,
+  kUnmeasuredMemory = 3,
+};
+using ReplicaObstacles = std::map<uint32_t, ReplicaObstacle>;  // by server
+
+// Returns the servers that keep the shards from getting another replica on the
+// planner's servers, of which there are several. Returns nothing unless every
+// shard is whole with exactly one replica, and every server has reported.
+// Cost: O(shards * servers), and one plan.
+std::optional<ReplicaObstacles> FindSecondReplicaObstacles(
+    const ClusterFacts& facts, const Planner& planner);
 
 }  // namespace paramo

@@ -45,8 +45,7 @@ void Shares::Set(uint32_t server, uint32_t percent) {
 
 // A disk above the median earns a larger share only when the space is needed,
 // because the requests of a server grow with its share.
-bool Shares::Update(const std::map<uint32_t, Size>& sizes,
-                    int64_t total_bytes) {
+bool Shares::Update(const std::map<uint32_t, Size>& sizes, Size total) {
   if (sizes.empty()) return false;
   std::vector<double> disks;
   std::vector<double> memories;
@@ -56,10 +55,11 @@ bool Shares::Update(const std::map<uint32_t, Size>& sizes,
   }
   std::ranges::sort(disks);
   std::ranges::sort(memories);
-  const auto total = static_cast<double>(total_bytes);
-  const double disk = std::max(disks[disks.size() / 2],
-                               FindEvenLevel(disks, kDiskLead * total));
-  const double memory = FindEvenLevel(memories, kMemoryLead * total);
+  const double disk = std::max(
+      disks[disks.size() / 2],
+      FindEvenLevel(disks, kDiskLead * static_cast<double>(total.disk)));
+  const double memory =
+      FindEvenLevel(memories, kMemoryLead * static_cast<double>(total.memory));
   bool has_changed = false;
   for (const auto& [id, size] : sizes) {
     const double ideal =

@@ -23,9 +23,9 @@ class Shares {
   void Set(uint32_t server, uint32_t percent);
 
   // Adapts the shares of the servers in `sizes`, which together are to hold
-  // `total_bytes`. A share follows only a change of about a fifth, so the plan
-  // does not oscillate. Returns whether a share has changed.
-  bool Update(const std::map<uint32_t, Size>& sizes, int64_t total_bytes);
+  // `total`. A share follows only a change of about a fifth, so the plan does
+  // not oscillate. Returns whether a share has changed.
+  bool Update(const std::map<uint32_t, Size>& sizes, Size total);
 
  private:
   std::map<uint32_t, int> reduced_;

@@ -11,7 +11,8 @@ void CopySizes::Update(Shard& shard, absl::Duration now) {
   const Sample sample = {.bytes = shard.EstimateDiskBytes(),
                          .history = shard.replica().history(),
                          .lsn = shard.replica().last(),
-                         .staged_bytes = shard.checkpoints().staged_bytes()};
+                         .staged_bytes = shard.checkpoints().staged_bytes(),
+                         .memory = RowEvictor::EstimateNeed(shard.tables())};
   MutexLock lock(mu_);
   samples_[shard.id()] = sample;
 }

@@ -8,6 +8,7 @@
 #include "absl/time/time.h"
 #include "common/base/ids.h"
 #include "common/base/mutex.h"
+#include "server/table/memory/row_memory.h"
 
 namespace paramo {
 
@@ -22,6 +23,7 @@ class CopySizes {
     HistoryId history = 0;
     Lsn lsn = 0;
     uint64_t staged_bytes = 0;
+    MemoryNeed memory = {};
   };
 
   void SetShardCount(size_t count) {

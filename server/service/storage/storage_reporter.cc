@@ -8,6 +8,7 @@
 #include "server/service/peers/copy_meter.h"
 #include "server/service/shard_host.h"
 #include "server/store/disk/disk_guard.h"
+#include "server/store/row_store.h"
 
 namespace paramo {
 namespace {
@@ -40,6 +41,18 @@ void AddCatchUp(const Log& log, const CopyMeter& meter,
       copy.set_catch_up_bytes(cost);
     }
   }
+}
+
+// Includes the copy's part of the store's indexes.
+uint64_t EstimateCopyMemory(const CopySizes::Sample& sample,
+                            const RowStoreStats& store, uint64_t all_copies) {
+  const uint64_t stored = std::max({store.run_bytes, all_copies, uint64_t{1}});
+  const double part =
+      static_cast<double>(sample.bytes) / static_cast<double>(stored);
+  MemoryNeed need = sample.memory;
+  need.fixed +=
+      static_cast<uint64_t>(part * static_cast<double>(store.index_bytes));
+  return need.planned();
 }
 
 // A rewrite may need a second copy of one shard, and a fifth of the files may
@@ -129,6 +142,9 @@ bool StorageReporter::TryAddCopies(v1::StorageReport& report) const {
   const size_t count = context_.shards.used_shards().size();
   const auto samples = context_.shards.copy_sizes().List();
   if (capacities_.empty() && samples.size() < count) return false;
+  const RowStoreStats store = context_.rows.Stats();
+  uint64_t all_copies = 0;
+  for (const auto& [shard, sample] : samples) all_copies += sample.bytes;
   for (const auto& [shard, sample] : samples) {
     if (sample.lsn == 0 && sample.staged_bytes == 0) continue;
     v1::StorageReport::Copy& copy = *report.add_copies();
@@ -137,6 +153,7 @@ bool StorageReporter::TryAddCopies(v1::StorageReport& report) const {
     copy.set_history(sample.history);
     copy.set_lsn(sample.lsn);
     copy.set_staged_bytes(sample.staged_bytes);
+    copy.set_memory_bytes(EstimateCopyMemory(sample, store, all_copies));
     copy.set_catch_up_lsn(sample.lsn);
     if (context_.shards.has_unlogged_table()) continue;  // rule 3.11
     AddCatchUp(context_.log, context_.copies, copy);

@@ -85,6 +85,17 @@ void RowEvictor::ChargeTables(size_t count) {
   tables_account_->Set({.overhead = count * kEmptyTableBytes});
 }
 
+MemoryNeed RowEvictor::EstimateNeed(const ShardTables& tables) {
+  MemoryNeed need;
+  for (const auto& [id, table] : tables.AllWithoutFinishing()) {
+    need.fixed += kEmptyTableBytes;
+    for (const Part part : TableShard::kParts) {
+      need += table->EstimateNeed(part);
+    }
+  }
+  return need;
+}
+
 Refusal RowEvictor::CheckNewKeys(const TableShard& table,
                                  absl::Span<const Key> keys,
                                  bool is_admitted) const {

@@ -43,6 +43,9 @@ class RowEvictor {
   // The tables that may have evicted rows.
   const std::vector<TableShard*>& budgeted() const { return budgeted_; }
 
+  // What another replica of `tables` would take, without the store's indexes.
+  static MemoryNeed EstimateNeed(const ShardTables& tables);
+
   // Whether the two checks below would pass for any table and keys.
   bool RefusesNothing() const {
     return budgeted_.empty() && (memory_ == nullptr || !memory_->exhausted());

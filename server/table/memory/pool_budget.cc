@@ -63,6 +63,14 @@ void PoolBudget::NoteChange(size_t records) {
   }
 }
 
+MemoryNeed PoolBudget::EstimateNeed() const {
+  if (wanted_records() == 0) return {};
+  const uint64_t needed_slots = wanted_records() - CountSurplusSlots();
+  return {.rows = needed_slots < demanded_records() ? needed_slots * cost()
+                                                    : ComputeDemand(),
+          .fixed = kUsedPoolBytes};
+}
+
 // The slots of deleted records count until they are released.
 uint64_t PoolBudget::wanted_records() const {
   return std::max({pool_.size() + evicted_, pool_.slots(), expected_});

@@ -38,6 +38,9 @@ class PoolBudget {
   uint64_t evicted() const { return evicted_; }
   void NoteChange(size_t records = 1);
 
+  // Leaves out the slots of deleted records.
+  MemoryNeed EstimateNeed() const;
+
   // Counts keys that are pulled or pushed. The pool's share follows them.
   void NoteUse(size_t keys) {
     keys_used_.store(keys_used_.load(std::memory_order_relaxed) + keys,

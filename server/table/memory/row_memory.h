@@ -13,6 +13,20 @@
 
 namespace paramo {
 
+// What some table shards take if the server's limit evicts none of their rows.
+struct MemoryNeed {
+  uint64_t rows = 0;
+  uint64_t fixed = 0;  // not evictable
+
+  MemoryNeed& operator+=(const MemoryNeed& other) {
+    rows += other.rows;
+    fixed += other.fixed;
+    return *this;
+  }
+  // The RowMemory::planned() that holds them and is not exhausted() by them.
+  uint64_t planned() const { return std::max(rows + fixed, fixed / 3 * 4); }
+};
+
 // memory_policy.h decides the share. This class only accounts; each shard
 // evicts its own rows when generation() changes.
 //

@@ -1,5 +1,6 @@
 """Where replicas go, and how many there are, if no flag says so."""
 
+import numpy as np
 from support.recovery_cluster import KEYS, ONES, RecoveryCluster, open_table
 from support.storage_cluster import CLI_PERIOD, PATIENT
 from support.waiting import wait_until
@@ -38,6 +39,30 @@ def test_a_second_server_brings_the_second_replica(tmp_path):
         nodes.kill_coordinator()
         nodes.start_coordinator()
         assert nodes.cli("status")["replicas"] == 2
+
+
+def test_a_second_server_relieves_a_full_memory(tmp_path):
+    """Each server has 32 MiB for rows, and the table takes 39 MiB."""
+    keys, dim = np.arange(10_000), 1000
+    with RecoveryCluster(tmp_path, servers=1) as nodes:
+        nodes.failure_timeout = PATIENT
+        nodes.flags = ["--memory-limit=256MiB"]
+        nodes.create("--balance-after=10ms")
+        with paramo.connect(nodes.address) as client:
+            table = client.table("rows", dim=dim)
+            for part in np.split(keys, 10):
+                table.assign(part, np.ones((len(part), dim), np.float32))
+            # After a restart, the coordinator waits for a fresh report.
+            nodes.terminate("server-1")
+            nodes.start_server("server-1")
+            nodes.start_server("server-2")
+            wait_until(lambda: list_holders(nodes).count({2}) == 2, CLI_PERIOD)
+            cause = "a second replica does not fit into the memory of server 1"
+            wait_until(
+                lambda: cause in nodes.problems()["replicas"], CLI_PERIOD
+            )
+            client.drop("rows")
+        wait_until(lambda: list_holders(nodes) == [{1, 2}] * 4, CLI_PERIOD)
 
 
 def test_a_chosen_single_replica_stays_after_a_restart(tmp_path):

@@ -126,7 +126,55 @@ TEST_F(RebalancerTest, TheSecondReplicaWaitsUntilAllShardsHaveRoom) {
   ExpectWhole();
   EXPECT_EQ(fleet.sets().replicas(), 1);
   EXPECT_EQ(fleet.CountHeld(2), 12);
+  EXPECT_EQ(fleet.RoomOf(2).second_replica_obstacle, ReplicaObstacle::kDisk);
   fleet.Add(30 * kShard, "", "c");
+  ExpectWhole();
+  EXPECT_EQ(fleet.sets().replicas(), 2);
+}
+
+// With their fixed costs, the 24 shards fill the memory of one server.
+TEST_F(RebalancerTest, AnAddedServerRelievesMemoryBeforeItBringsAReplica) {
+  sim::DiskFleet& fleet = StartGrowing(999);
+  fleet.load().fixed_memory = 9 * kShard;
+  fleet.disk(1).memory = 240 * kShard;
+  fleet.disk(fleet.Add(999 * kShard, "", "b")).memory = 240 * kShard;
+  ExpectWhole();
+  EXPECT_EQ(fleet.sets().replicas(), 1);
+  EXPECT_EQ(fleet.CountHeld(1), 12);
+  EXPECT_EQ(fleet.RoomOf(1).second_replica_obstacle, ReplicaObstacle::kMemory);
+  fleet.disk(fleet.Add(999 * kShard, "", "c")).memory = 240 * kShard;
+  ExpectWhole();
+  EXPECT_EQ(fleet.sets().replicas(), 2);
+  EXPECT_EQ(fleet.RoomOf(1).second_replica_obstacle, ReplicaObstacle::kNone);
+}
+
+// As the only server of its host, it would get a second replica of every shard.
+TEST_F(RebalancerTest, ASmallServerGetsNoMoreShardsThanItsMemoryHolds) {
+  sim::DiskFleet& fleet = StartGrowing(999);
+  fleet.load().fixed_memory = 9 * kShard;
+  fleet.disk(fleet.Add(999 * kShard, "", "b")).memory = 50 * kShard;
+  fleet.Add(999 * kShard, "", "a");
+  ExpectWhole();
+  EXPECT_EQ(fleet.sets().replicas(), 1);
+  EXPECT_THAT(fleet.CountHeld(2), ::testing::AnyOf(3, 4, 5));
+  EXPECT_EQ(fleet.RoomOf(1).second_replica_obstacle, ReplicaObstacle::kNone);
+  EXPECT_EQ(fleet.RoomOf(2).second_replica_obstacle, ReplicaObstacle::kMemory);
+  fleet.Add(999 * kShard, "", "c");
+  ExpectWhole();
+  EXPECT_EQ(fleet.sets().replicas(), 2);
+  EXPECT_LE(fleet.CountHeld(2), 5);
+}
+
+TEST_F(RebalancerTest, TheSecondReplicaWaitsUntilAServerReportsItsMemory) {
+  sim::DiskFleet& fleet = StartGrowing(99);
+  fleet.disk(1).reports_memory = false;
+  fleet.disk(fleet.Add(99 * kShard, "", "b")).reports_memory = false;
+  ExpectWhole();
+  EXPECT_EQ(fleet.sets().replicas(), 1);
+  EXPECT_EQ(fleet.CountHeld(2), 12);
+  EXPECT_EQ(fleet.RoomOf(1).second_replica_obstacle,
+            ReplicaObstacle::kUnmeasuredMemory);
+  fleet.disk(2).reports_memory = true;
   ExpectWhole();
   EXPECT_EQ(fleet.sets().replicas(), 2);
 }
