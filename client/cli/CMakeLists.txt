@@ -16,11 +16,11 @@ paramo_library(client/cli COLD
     demo/demo_clicks.cc demo/demo_gossip.cc demo/demo_restore.cc demo/footprint.cc
     demo/demo_options.cc demo/demo_report.cc demo/demo_compress.cc
     commands/model_versions.cc commands/federation.cc demo/demo_federated.cc
-    snapshot/cluster_commands.cc snapshot/store_commands.cc snapshot/support.cc
+    snapshot/cluster_commands.cc snapshot/operations.cc snapshot/store_commands.cc snapshot/support.cc
     local/dev_directory.cc local/janitor.cc local/local_cluster.cc local/process.cc local/start_watch.cc
     commands/cluster_resolve.cc commands/recovery_calls.cc
-    commands/cluster_losses.cc commands/cluster_purge.cc commands/table_drop.cc commands/table_erase.cc
-    commands/erasure_scope.cc commands/limit_effect.cc
+    commands/cluster_losses.cc commands/table_drop.cc commands/table_erase.cc
+    commands/key_list.cc commands/limit_effect.cc
     command_list.cc command_reference.cc terminal.cc commands/completion.cc commands/wait.cc
     readiness.cc commands/run_wait.cc
     commands/history.cc limits/quota.cc limits/rebuild_limit.cc snapshot/progress.cc snapshot/stages.cc

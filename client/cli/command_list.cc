@@ -12,6 +12,7 @@
 #include "client/cli/limits/quota.h"
 #include "client/cli/limits/rebuild_limit.h"
 #include "client/cli/local/process.h"
+#include "client/cli/snapshot/operations.h"
 #include "client/cli/snapshot/stages.h"
 #include "common/base/build.h"
 
@@ -85,6 +86,10 @@ constexpr Command kCommands[] = {
      RunSnapshotSchedules},
     {"snapshot", "unschedule", "remove a schedule", RunSnapshotUnschedule},
     {"snapshot", "unstage", "drop an unpublished stage", RunSnapshotUnstage},
+    {"operation", "list", "list running snapshots, publishes and copies",
+     RunOperationList},
+    {"operation", "cancel", "cancel a running snapshot, publish or copy",
+     RunOperationCancel},
     {"server", "list", "list servers with their shard and replica counts",
      RunServerList},
     {"server", "drain", "move a server's shards and replicas to other servers",

@@ -22,6 +22,7 @@
 #include "paramo/v1/rendezvous.grpc.pb.h"
 #include "paramo/v1/snapshot.grpc.pb.h"
 #include "server/coordinator/request_policy.h"
+#include "server/coordinator/snapshots/operations.h"
 #include "server/coordinator/validate.h"
 
 namespace paramo {
@@ -374,6 +375,8 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
                  core.SetSchedule(schedule, reply, date, std::move(done));
                });
   }
+  PARAMO_FORWARD(RecordErasureLog, RecordErasureLogRequest,
+                 RecordErasureLogReply)
   PARAMO_FORWARD(DeleteSchedule, DeleteScheduleRequest, DeleteScheduleReply)
 #undef PARAMO_FORWARD
   Reactor* ListSchedules(Context* context,
@@ -391,12 +394,20 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
                      });
                });
   }
-  Reactor* RecordErasedKeys(Context* context, const v1::ErasedKeys* request,
-                            v1::RecordErasedKeysReply*) override {
-    return Run("RecordErasedKeys", context, request,
-               [=, this](Core& core, absl::Duration, Core::Done done) {
-                 const absl::Time date = parts_.dates.calendar().Now().time;
-                 core.RecordErasedKeys(*request, date, std::move(done));
+  Reactor* RecordErasedKeys(Context* context, const v1::ErasedKeys*,
+                            v1::RecordErasureLogReply*) override {
+    Reactor* reactor = context->DefaultReactor();
+    Finish("RecordErasedKeys", reactor,
+           absl::FailedPreconditionError(
+               "nothing was erased; upgrade this client, and repeat that"));
+    return reactor;
+  }
+  Reactor* ShareErasures(Context* context,
+                         const v1::ShareErasuresRequest* request,
+                         v1::ShareErasuresReply* reply) override {
+    return Run("ShareErasures", context, request,
+               [=, this](Core& core, absl::Duration, const Core::Done& done) {
+                 done(driver_.erasures().Poll(core, *request, *reply));
                });
   }
   Reactor* ListErasedKeys(Context* context,
@@ -445,6 +456,25 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
         [=, this](Core&, absl::Duration, const Core::Done& done) {
           done(driver_.copies().Poll(CallerOf(*context), *request, *reply));
         });
+  }
+  Reactor* ListOperations(Context* context,
+                          const v1::ListOperationsRequest* request,
+                          v1::ListOperationsReply* reply) override {
+    return Run("ListOperations", context, request,
+               [=, this](Core& core, absl::Duration, const Core::Done& done) {
+                 ListVisibleOperations(driver_, CallerOf(*context),
+                                       core.handover_turns(), *reply);
+                 done(absl::OkStatus());
+               });
+  }
+  Reactor* CancelOperation(Context* context,
+                           const v1::CancelOperationRequest* request,
+                           v1::Operation* reply) override {
+    return Run("CancelOperation", context, request,
+               [=, this](Core&, absl::Duration, const Core::Done& done) {
+                 done(CancelVisibleOperation(driver_, CallerOf(*context),
+                                             request->id(), *reply));
+               });
   }
 
  private:

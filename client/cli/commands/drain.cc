@@ -61,8 +61,7 @@ std::string WhyItStays(const v1::ClusterState& state, const v1::Shard& shard) {
   }
   if (HasSuccessor(state, shard)) {
     return absl::StrCat("shard ", shard.id(),
-                        " has not been handed to its backup yet, which waits "
-                        "for any running snapshot");
+                        " has not been handed to its backup yet");
   }
   if (!shard.learners().empty()) {
     return absl::StrCat("server ", shard.learners(0).server(),
@@ -99,6 +98,7 @@ Drain LookAtDrain(const v1::ClusterState& state, uint32_t id) {
         drain.obstacle = WhyItStays(state, shard);
       }
       drain.leads_offline_shard |= is_offline;
+      drain.awaits_handover |= HasSuccessor(state, shard);
     } else if (!HasTaker(state, shard)) {
       ++drain.stranded;
     }

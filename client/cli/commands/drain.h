@@ -18,6 +18,7 @@ struct Drain {
   uint32_t stranded = 0;   // of these, backups that no other server can take
   uint32_t conflicts = 0;  // shards of which it keeps a conflicting copy
   bool leads_offline_shard = false;
+  bool awaits_handover = false;  // a backup could lead one of its shards
   // Why the first shard that it leads stays; empty when it leads none.
   bool lacks_room = false;  // `obstacle` then says where
   bool most_are_down = false;

@@ -10,11 +10,13 @@
 #include "client/cli/commands/server_argument.h"
 #include "client/cli/describe.h"
 #include "client/cli/interrupt.h"
+#include "client/cli/snapshot/operations.h"
 #include "client/core/control/control.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
 #include "common/config/value.h"
 #include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/snapshot.pb.h"
 
 namespace paramo::cli {
 namespace {
@@ -53,12 +55,21 @@ std::string HowToGoOn(uint32_t server) {
                       "` calls it off");
 }
 
-std::string ProgressText(uint32_t server, const Drain& drain) {
+// For example "; it waits for snapshot monday (...)", or "".
+std::string FetchDrainWait(client::Control& control, const Drain& drain) {
+  if (!drain.awaits_handover) return "";
+  const auto list = control.ListOperations(kStatsTime);
+  const std::string awaited = list.ok() ? NameAwaitedOperations(**list) : "";
+  return awaited.empty() ? "" : "; it waits for " + awaited;
+}
+
+std::string ProgressText(uint32_t server, const Drain& drain,
+                         const std::string& wait) {
   const bool is_blocked = drain.lacks_room || drain.leads_offline_shard ||
                           (drain.most_are_down && !drain.obstacle.empty());
   return absl::StrCat("server ", server, " leads ", drain.leads,
                       " shards and holds ", drain.holds, " replicas",
-                      is_blocked ? "; " + drain.obstacle : "", "\n");
+                      is_blocked ? "; " + drain.obstacle : "", wait, "\n");
 }
 
 std::string DoneText(uint32_t server, const Drain& drain) {
@@ -94,8 +105,9 @@ absl::Status AwaitDrain(client::Control& control, const ClusterFlags& flags,
           "cluster resolve`, and then run this command again"));
     }
     marked = drain.marked;  // one that lags behind may not know yet
-    const std::string text =
-        drain.done() ? DoneText(server, drain) : ProgressText(server, drain);
+    const std::string wait = FetchDrainWait(control, drain);
+    const std::string text = drain.done() ? DoneText(server, drain)
+                                          : ProgressText(server, drain, wait);
     if (marked && !flags.json() && text != told) Print(text);
     told = text;
     if (drain.done()) return absl::OkStatus();
@@ -108,7 +120,7 @@ absl::Status AwaitDrain(client::Control& control, const ClusterFlags& flags,
         "after ", absl::FormatDuration(within), " server ", server,
         " still leads ", drain.leads, " shards and holds ", drain.holds,
         " replicas", drain.obstacle.empty() ? "" : ", because ", drain.obstacle,
-        ". ", HowToGoOn(server)));
+        wait, ". ", HowToGoOn(server)));
   }
 }
 

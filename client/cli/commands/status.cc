@@ -13,6 +13,7 @@
 #include "client/cli/limits/rebuild_limit.h"
 #include "client/cli/memory_records.h"
 #include "client/cli/pending_moves.h"
+#include "client/cli/snapshot/operations.h"
 #include "client/cli/snapshot/stages.h"
 #include "client/cli/terminal.h"
 #include "client/core/control/control.h"
@@ -24,6 +25,7 @@
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
+#include "paramo/v1/snapshot.pb.h"
 
 namespace paramo::cli {
 namespace {
@@ -67,6 +69,16 @@ std::string QuotaSection(const client::Answer<v1::ListQuotasReply>& quotas) {
   return records.empty() ? "" : Section("quotas", records);
 }
 
+// Empty if the coordinator is away, or is of a release without the list.
+std::string OperationSection(
+    const client::Answer<v1::ListOperationsReply>& list) {
+  if (!list.ok() || (*list)->operations().empty()) return "";
+  const std::string awaited = NameAwaitedOperations(**list);
+  return absl::StrCat(
+      Section("operations", OperationRecords(**list)),
+      awaited.empty() ? "" : "drains and moves wait for " + awaited + "\n");
+}
+
 absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
   ClusterControl control(flags);
   PARAMO_ASSIGN_OR_RETURN(auto state, control.State(flags.timeout));
@@ -81,6 +93,8 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
   if (!state->quotas().empty()) {
     quotas = jobs.ok() ? control.ListQuotas(flags.timeout) : jobs.status();
   }
+  const client::Answer<v1::ListOperationsReply> operations =
+      jobs.ok() ? control.ListOperations(kStatsTime) : jobs.status();
   const Records coordinators = CoordinatorRecords(checked.processes);
   const Records problems = FindingRecords(health::Problems(checked.findings));
   const Records servers =
@@ -108,6 +122,8 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
          {"replicas", state->replicas()},
          {"rebuild_bytes_per_second", limit},
          {"moves", MovesJson(state->moves())},
+         {"operations", operations.ok() ? OperationRecords(**operations).Json()
+                                        : JsonValue()},
          {"problems", problems.Json()},
          {"coordinators", coordinators.Json()},
          {"servers", servers.Json()},
@@ -133,6 +149,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
             "up\n"
           : "",
       problems.empty() ? "" : Section("problems", problems),
+      OperationSection(operations),
       coordinators.empty() ? "" : Section("coordinators", coordinators),
       Section("servers", servers),
       memory.empty() ? "" : Section("memory", memory),

@@ -34,7 +34,6 @@ class CreateJobReply;
 class CopyId;
 class CreateSnapshotRequest;
 class CreateTableReply;
-class ErasedKeys;
 class JobReport;
 class JobSpec;
 class JoinJobReply;
@@ -47,12 +46,14 @@ class ListEventsReply;
 class ListJobsReply;
 class ListKeysReply;
 class ListKeysRequest;
+class ListOperationsReply;
 class ListQuotasReply;
 class ListRunsReply;
 class ListRunsRequest;
 class ListSchedulesReply;
 class ListTablesReply;
 class OpenSessionReply;
+class Operation;
 class RenewSessionReply;
 class PollGroupReply;
 class PollGroupRequest;
@@ -61,11 +62,14 @@ class PublishRestoreRequest;
 class PurgeReply;
 class PurgeRequest;
 class Quota;
+class RecordErasureLogRequest;
 class RecordErasureRequest;
 class RecoverClusterReply;
 class ReportUnreachableRequest;
 class SetQuotaRequest;
 class ShardStats;
+class ShareErasuresReply;
+class ShareErasuresRequest;
 class SnapshotProgress;
 class SnapshotSchedule;
 class StartCopyRequest;
@@ -251,8 +255,10 @@ class Control {
       const v1::CreateSnapshotRequest& request, absl::Duration timeout);
   Answer<v1::PublishRestoreReply> PublishRestore(
       const v1::PublishRestoreRequest& request, absl::Duration timeout);
-  absl::Status RecordErasedKeys(const v1::ErasedKeys& keys,
+  absl::Status RecordErasureLog(const v1::RecordErasureLogRequest& request,
                                 absl::Duration timeout);
+  Answer<v1::ShareErasuresReply> ShareErasures(
+      const v1::ShareErasuresRequest& request, absl::Duration timeout);
   Answer<v1::ListErasedKeysReply> ListErasedKeys(
       const v1::ListErasedKeysRequest& request, absl::Duration timeout);
   // Sent at most once.
@@ -260,6 +266,8 @@ class Control {
                                absl::Duration timeout);
   Answer<v1::SnapshotProgress> PollCopy(const v1::CopyId& copy,
                                         absl::Duration timeout);
+  Answer<v1::ListOperationsReply> ListOperations(absl::Duration timeout);
+  Answer<v1::Operation> CancelOperation(uint64_t id, absl::Duration timeout);
   absl::Status SetSchedule(const v1::SnapshotSchedule& schedule,
                            absl::Duration timeout);
   absl::Status DeleteSchedule(const std::string& name, absl::Duration timeout);

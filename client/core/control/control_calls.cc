@@ -299,11 +299,17 @@ Answer<v1::PublishRestoreReply> Control::PublishRestore(
                                       marked, timeout);
 }
 
-absl::Status Control::RecordErasedKeys(const v1::ErasedKeys& keys,
-                                       absl::Duration timeout) {
-  return Ask<v1::RecordErasedKeysReply>(&v1::Snapshots::Stub::RecordErasedKeys,
-                                        keys, timeout)
+absl::Status Control::RecordErasureLog(
+    const v1::RecordErasureLogRequest& request, absl::Duration timeout) {
+  return Ask<v1::RecordErasureLogReply>(&v1::Snapshots::Stub::RecordErasureLog,
+                                        request, timeout)
       .status();
+}
+
+Answer<v1::ShareErasuresReply> Control::ShareErasures(
+    const v1::ShareErasuresRequest& request, absl::Duration timeout) {
+  return Ask<v1::ShareErasuresReply>(&v1::Snapshots::Stub::ShareErasures,
+                                     request, timeout);
 }
 
 Answer<v1::ListErasedKeysReply> Control::ListErasedKeys(
@@ -322,6 +328,20 @@ Answer<v1::SnapshotProgress> Control::PollCopy(const v1::CopyId& copy,
                                                absl::Duration timeout) {
   return Ask<v1::SnapshotProgress>(&v1::Snapshots::Stub::PollCopy, copy,
                                    timeout);
+}
+
+Answer<v1::ListOperationsReply> Control::ListOperations(
+    absl::Duration timeout) {
+  return Ask<v1::ListOperationsReply>(&v1::Snapshots::Stub::ListOperations,
+                                      v1::ListOperationsRequest(), timeout);
+}
+
+Answer<v1::Operation> Control::CancelOperation(uint64_t id,
+                                               absl::Duration timeout) {
+  v1::CancelOperationRequest request;
+  request.set_id(id);
+  return Ask<v1::Operation>(&v1::Snapshots::Stub::CancelOperation, request,
+                            timeout);
 }
 
 absl::Status Control::SetSchedule(const v1::SnapshotSchedule& schedule,

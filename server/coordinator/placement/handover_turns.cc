@@ -20,6 +20,10 @@ void HandoverTurns::Claim(uint64_t id) {
   claim->second.ends = now_ + kClaimLease;
 }
 
+bool HandoverTurns::HoldsUpHandover(uint64_t id) const {
+  return is_waiting_ && WasAskedLately() && IsAwaited(id);
+}
+
 bool HandoverTurns::MayCut() const {
   const bool is_turn_due =
       is_waiting_ && WasAskedLately() && !HasAwaitedClaim();
@@ -43,9 +47,15 @@ bool HandoverTurns::RequestHandover() {
   return true;
 }
 
+bool HandoverTurns::IsAwaited(uint64_t id) const {
+  const auto claim = claims_.find(id);
+  return claim != claims_.end() && claim->second.is_awaited &&
+         !waived_.contains(id);
+}
+
 bool HandoverTurns::HasAwaitedClaim() const {
   return std::ranges::any_of(
-      claims_, [](const auto& claim) { return claim.second.is_awaited; });
+      claims_, [this](const auto& claim) { return IsAwaited(claim.first); });
 }
 
 }  // namespace paramo

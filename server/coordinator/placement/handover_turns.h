@@ -5,6 +5,8 @@
 
 #include <cstdint>
 #include <map>
+#include <set>
+#include <utility>
 
 #include "absl/time/time.h"
 
@@ -16,7 +18,7 @@ namespace paramo {
 // Invariants
 //   1. A handover waits only for the claims that existed when it began to wait.
 //   2. At most one turn of the handovers interrupts a claim that makes
-//      progress.
+//      progress and is not waived.
 class HandoverTurns {
  public:
   // A turn ends when no handover has asked for kQuiet, or after kTurnMax.
@@ -31,6 +33,10 @@ class HandoverTurns {
   // Makes the claim, or extends its lease.
   void Claim(uint64_t id);
   void Release(uint64_t id) { claims_.erase(id); }
+  // No handover waits for these claims, until a later call leaves them out.
+  void SetWaived(std::set<uint64_t> ids) { waived_ = std::move(ids); }
+  // Whether a handover is waiting for the claim now.
+  bool HoldsUpHandover(uint64_t id) const;
   // False while the handovers have their turn, or are about to take it.
   bool MayCut() const;
 
@@ -48,10 +54,12 @@ class HandoverTurns {
     bool is_awaited = false;  // handovers wait for its release
   };
 
+  bool IsAwaited(uint64_t id) const;
   bool HasAwaitedClaim() const;
   bool WasAskedLately() const { return now_ - asked_at_ <= kQuiet; }
 
   std::map<uint64_t, Lease> claims_;
+  std::set<uint64_t> waived_;
   bool is_waiting_ = false;  // a handover was put off since the last turn
   uint64_t planned_changes_ = 0;
   absl::Duration now_;

@@ -39,6 +39,7 @@ absl::Status CutStateChanged();
 struct CutContext {
   const Clock& clock;
   Attempts& attempts;
+  uint64_t operation;           // Operation.id of snapshot.proto
   std::string description;      // for those that wait, as in Attempts::Turn
   const tls::Identity& caller;  // only its jobs and groups are covered
   tls::CredentialsPtr tls;

@@ -8,12 +8,14 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/snapshot/manifest.h"
 #include "paramo/v1/snapshot.pb.h"
+#include "server/coordinator/snapshots/operations.h"
 
 namespace paramo {
 namespace {
@@ -57,6 +59,22 @@ absl::Status CheckCopiedTables(const tls::Identity& caller,
     }
   }
   return absl::OkStatus();
+}
+
+// The model whose records are among the tables, or else one of the tables.
+std::string NameCopiedModel(const v1::StartCopyRequest& request,
+                            const v1::ClusterState& state) {
+  std::set<uint32_t> sources;
+  for (const v1::TableCopy& table : request.tables()) {
+    sources.insert(table.source_id());
+  }
+  absl::string_view name;
+  for (const v1::Table& table : state.tables()) {
+    if (!sources.contains(table.id())) continue;
+    name = table.spec().name();
+    if (absl::ConsumeSuffix(&name, ".model")) break;
+  }
+  return std::string(name);
 }
 
 class CopySubject final : public CutSubject {
@@ -106,9 +124,12 @@ class CopySubject final : public CutSubject {
 struct CopyDriver::Copy {
   tls::Identity caller;
   v1::StartCopyRequest request;
+  std::string model;
+  absl::Duration started_at;
   // Guarded by mu_.
   absl::Duration polled_at;
   bool cancelled = false;
+  bool is_cancelled_by_operator = false;  // its client must not try again
   bool ended = false;  // the thread no longer takes the mutex
   v1::SnapshotProgress progress;
   std::jthread thread;
@@ -153,7 +174,8 @@ absl::Status CopyDriver::Start(const tls::Identity& caller,
   Copy& copy = *(copies_[id] = std::make_unique<Copy>());
   copy.caller = caller;
   copy.request = request;
-  copy.polled_at = now;
+  copy.model = NameCopiedModel(request, state);
+  copy.started_at = copy.polled_at = now;
   copy.thread = std::jthread([this, id, &copy] { Run(id, copy); });
   reply.set_id(id);
   return absl::OkStatus();
@@ -176,11 +198,40 @@ absl::Status CopyDriver::Poll(const tls::Identity& caller,
   return absl::OkStatus();
 }
 
+void CopyDriver::AddOperations(v1::ListOperationsReply& list) {
+  const absl::Duration now = clock_.Now();
+  MutexLock lock(mu_);
+  for (const auto& [id, copy] : copies_) {
+    if (copy->ended) continue;
+    v1::Operation& operation = *list.add_operations();
+    operation.set_id(id);
+    operation.set_kind(v1::Operation::COPY);
+    operation.set_name(copy->model);
+    operation.set_prefix(copy->caller.prefix);
+    operation.set_seconds(absl::ToDoubleSeconds(now - copy->started_at));
+    *operation.mutable_progress() = copy->progress;
+    operation.set_is_client_gone(now - copy->polled_at > kStalledAfter);
+    operation.set_is_cancelled(copy->cancelled);
+  }
+}
+
+absl::Status CopyDriver::Cancel(uint64_t id) {
+  MutexLock lock(mu_);
+  const auto found = copies_.find(id);
+  if (found == copies_.end() || found->second->ended) {
+    return absl::NotFoundError("the copy has ended");
+  }
+  found->second->cancelled = found->second->is_cancelled_by_operator = true;
+  changed_.NotifyAll();
+  return absl::OkStatus();
+}
+
 void CopyDriver::Run(uint64_t id, Copy& copy) {
   bool deposed = false;
   const CutContext context = {
       .clock = clock_,
       .attempts = attempts_,
+      .operation = id,
       .description = "a copy of a model",
       .caller = copy.caller,
       .tls = tls_,
@@ -198,11 +249,12 @@ void CopyDriver::Run(uint64_t id, Copy& copy) {
     if (!status.ok()) status = absl::AbortedError(status.message());
   }
   if (!status.ok()) LogWarning("copying tables: %s", ToString(status));
+  MutexLock lock(mu_);
+  if (copy.is_cancelled_by_operator) status = CancelledByOperator();
   progress.set_phase(status.ok() ? v1::SnapshotProgress::DONE
                                  : v1::SnapshotProgress::FAILED);
   progress.set_error_code(status.raw_code());
   progress.set_error(Printable(status.message(), kErrorBytesMax));
-  MutexLock lock(mu_);
   copy.progress = progress;
   copy.ended = true;
 }

@@ -12,6 +12,7 @@
 namespace paramo {
 namespace v1 {
 class CopyId;
+class ListOperationsReply;
 class StartCopyRequest;
 }  // namespace v1
 
@@ -31,6 +32,11 @@ class CopyDriver {
                      const v1::ClusterState& state, v1::CopyId& reply);
   absl::Status Poll(const tls::Identity& caller, const v1::CopyId& request,
                     v1::SnapshotProgress& progress);
+
+  // Adds the copies that have not ended.
+  void AddOperations(v1::ListOperationsReply& list);
+  // For an operator. Errors: NOT_FOUND  the copy has ended
+  absl::Status Cancel(uint64_t id);
 
  private:
   struct Copy;

@@ -13,6 +13,9 @@ static_assert(kClaimRenewal < HandoverTurns::kClaimLease);
 
 }  // namespace
 
+PrimaryClaim::PrimaryClaim(const CutContext& context)
+    : context_(context), id_(context.operation) {}
+
 // If this coordinator no longer leads, the claim is gone anyway.
 PrimaryClaim::~PrimaryClaim() {
   if (!is_made_) return;

@@ -5,7 +5,6 @@
 
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
-#include "common/base/random.h"
 
 namespace paramo {
 
@@ -15,7 +14,7 @@ struct CutContext;
 // destroyed. Threads: one.
 class PrimaryClaim {
  public:
-  explicit PrimaryClaim(const CutContext& context) : context_(context) {}
+  explicit PrimaryClaim(const CutContext& context);
   ~PrimaryClaim();
   PrimaryClaim(const PrimaryClaim&) = delete;
   PrimaryClaim& operator=(const PrimaryClaim&) = delete;
@@ -31,7 +30,7 @@ class PrimaryClaim {
 
  private:
   const CutContext& context_;
-  const uint64_t id_ = MakeRandomId();
+  const uint64_t id_;
   absl::Duration renewed_at_;
   uint64_t planned_changes_ = 0;  // as last seen
   bool is_made_ = false;

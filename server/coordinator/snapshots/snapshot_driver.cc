@@ -14,10 +14,12 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/blob/interruptible_store.h"
 #include "common/versions/registry.h"
 #include "paramo/v1/monitor.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "server/coordinator/snapshots/losses.h"
+#include "server/coordinator/snapshots/operations.h"
 #include "server/coordinator/snapshots/upkeep.h"
 #include "server/coordinator/validate.h"
 
@@ -32,6 +34,9 @@ constexpr absl::Duration kScheduleCheckPeriod = absl::Milliseconds(200);
 constexpr absl::Duration kFirstVoteWait = absl::Seconds(3);
 // At shutdown, the time for removing the files of unfinished snapshots.
 constexpr absl::Duration kShutdownGrace = absl::Seconds(2);
+// A cancelled snapshot removes its files, unless its store takes this long for
+// one operation.
+constexpr absl::Duration kCancelPatience = absl::Seconds(5);
 
 absl::Status ValidateRequest(const v1::CreateSnapshotRequest& request) {
   if (request.request_id() == 0) {
@@ -131,20 +136,52 @@ Counter& SnapshotCounter(MetricsRegistry& metrics, const char* result) {
 
 // A request, or one run of a schedule.
 struct SnapshotDriver::Task {
+  uint64_t id = MakeRandomId();  // Operation.id
   std::string description = {};  // such as "snapshot monday"
   std::string schedule = {};
   tls::Identity caller = {};
   std::set<std::string> tables = {};  // empty means all that `caller` may use
-  // For a schedule, the task's thread sets it when the run starts.
+  // For a schedule, the task's thread sets it under mu_ when the run starts.
   v1::CreateSnapshotRequest request = {};
   absl::Duration queued_at = {};
   bool deposed = false;  // it found no term; used by the task's thread
+  StoreInterrupter interrupter = {};
   // Guarded by mu_.
-  bool cancelled = false;
+  absl::Status cancellation = {};  // OK unless it was cancelled
   bool started = false;
+  bool is_taken = false;            // committed or failed; upkeep may remain
+  absl::Duration polled_at = {};    // by its client
   absl::Duration advanced_at = {};  // its last progress
   v1::SnapshotProgress progress = {};
   std::jthread thread = {};
+
+  // A commit is never interrupted. Its manifest could otherwise reach the store
+  // after the next snapshot has removed its chunks.
+  bool TryCancel(const absl::Status& cause) {
+    if (progress.phase() != v1::SnapshotProgress::COMMITTING) {
+      cancellation.Update(cause);
+    }
+    return !cancellation.ok();
+  }
+
+  v1::Operation Describe(absl::Duration now) const {
+    v1::Operation operation;
+    operation.set_id(id);
+    operation.set_name(request.name().empty() ? schedule : request.name());
+    if (const std::string model = FindPublishedModel(request); !model.empty()) {
+      operation.set_kind(v1::Operation::PUBLISH);
+      operation.set_name(model);
+    }
+    operation.set_prefix(caller.prefix);
+    operation.set_seconds(absl::ToDoubleSeconds(now - queued_at));
+    *operation.mutable_progress() = progress;
+    operation.mutable_progress()->clear_warnings();
+    operation.set_is_scheduled(!schedule.empty());
+    operation.set_is_client_gone(schedule.empty() &&
+                                 now - polled_at > kStalledAfter);
+    operation.set_is_cancelled(!cancellation.ok());
+    return operation;
+  }
 
   // A snapshot of everything does not hold back that of one model.
   bool Overlaps(const Task& other) const {
@@ -182,12 +219,16 @@ SnapshotDriver::SnapshotDriver(const Leadership& leadership, const Clock& clock,
       watcher_([this] { Watch(); }) {}
 
 SnapshotDriver::~SnapshotDriver() {
+  erasures_.Stop();
   {
     MutexLock lock(mu_);
     stopping_ = true;
     changed_.NotifyAll();
+    for (const auto& [url, queue] : queues_) {
+      for (Task& task : queue->tasks)
+        task.interrupter.Interrupt(kShutdownGrace);
+    }
   }
-  interrupter_.Interrupt(kShutdownGrace);
   watcher_.join();
   MutexLock lock(mu_);
   for (const auto& [url, queue] : queues_) {
@@ -215,8 +256,10 @@ absl::Status SnapshotDriver::Submit(const tls::Identity& caller,
       return absl::InvalidArgumentError("request_id was used for snapshot " +
                                         task->request.name());
     }
-    task->cancelled |= request.cancel();
-    if (request.cancel()) changed_.NotifyAll();
+    task->polled_at = clock_.Now();
+    if (request.cancel() && task->TryCancel(SnapshotCancelled())) {
+      changed_.NotifyAll();
+    }
     *progress = task->progress;
     return absl::OkStatus();
   }
@@ -240,8 +283,40 @@ absl::Status SnapshotDriver::Submit(const tls::Identity& caller,
                 .caller = caller,
                 .tables = {request.tables().begin(), request.tables().end()},
                 .request = request,
-                .cancelled = request.cancel()});
+                .cancellation =
+                    request.cancel() ? SnapshotCancelled() : absl::OkStatus()});
   return absl::OkStatus();
+}
+
+v1::ListOperationsReply SnapshotDriver::ListOperations() {
+  v1::ListOperationsReply list;
+  copies_.AddOperations(list);
+  const absl::Duration now = clock_.Now();
+  MutexLock lock(mu_);
+  for (const auto& [url, queue] : queues_) {
+    for (const Task& task : queue->tasks) {
+      if (task.is_taken) continue;
+      v1::Operation& operation = *list.add_operations() = task.Describe(now);
+      operation.set_url(url);
+    }
+  }
+  return list;
+}
+
+absl::Status SnapshotDriver::Cancel(uint64_t id) {
+  MutexLock lock(mu_);
+  for (const auto& [url, queue] : queues_) {
+    const auto task = std::ranges::find(queue->tasks, id, &Task::id);
+    if (task == queue->tasks.end() || task->is_taken) continue;
+    if (!task->TryCancel(CancelledByOperator())) {
+      return absl::FailedPreconditionError(
+          "the operation is being committed, so it cannot be cancelled any "
+          "more; it ends when its store responds, and holds up no drain");
+    }
+    changed_.NotifyAll();
+    return absl::OkStatus();
+  }
+  return absl::NotFoundError("the snapshot has ended");
 }
 
 SnapshotDriver::Task* SnapshotDriver::FindRequest(uint64_t request_id) {
@@ -264,7 +339,7 @@ void SnapshotDriver::Enqueue(const std::string& url, Task task) {
     entry->url = url;
   }
   StoreQueue& queue = *entry;
-  task.queued_at = task.advanced_at = clock_.Now();
+  task.queued_at = task.advanced_at = task.polled_at = clock_.Now();
   const auto added = queue.tasks.insert(queue.tasks.end(), std::move(task));
   added->thread = std::jthread([this, &queue, added] { Run(queue, added); });
 }
@@ -279,6 +354,7 @@ void SnapshotDriver::Watch() {
       for (const std::string& name : outcomes.missing()) {
         missing[{{"name", ShortenModelName(name)}}] = 1;
       }
+      core.handover_turns().SetWaived(FindWaivedClaims(ListOperations()));
       core.schedules().SetDelays(delays);
       core.schedules().FillList(&schedules);
     });
@@ -286,9 +362,20 @@ void SnapshotDriver::Watch() {
     MutexLock lock(mu_);
     if (stopping_) return;
     ended_.clear();
+    AbandonHungStores();
     QueueDueSchedules(schedules);
     delays = FindDelays(schedules);
     changed_.WaitFor(mu_, kScheduleCheckPeriod);
+  }
+}
+
+void SnapshotDriver::AbandonHungStores() {
+  for (const auto& [url, queue] : queues_) {
+    for (const Task& task : queue->tasks) {
+      if (task.cancellation.ok() || task.is_taken) continue;
+      if (task.interrupter.LongestWait() < kCancelPatience) continue;
+      task.interrupter.Interrupt(absl::ZeroDuration());
+    }
   }
 }
 
@@ -360,7 +447,8 @@ void SnapshotDriver::Run(StoreQueue& queue, std::list<Task>::iterator task) {
   absl::Status status = AwaitEarlierTasks(queue, *task);
   if (status.ok() && task->schedule.empty()) {
     status = OutcomeOf(Take(queue, *task, absl::InfiniteDuration()));
-  } else if (status.ok()) {
+  } else if (!task->schedule.empty() && !task->deposed) {
+    // Also if it is cancelled, because the schedule would otherwise stay due.
     RunSchedule(queue, *task);
   }
   MutexLock lock(mu_);
@@ -384,13 +472,14 @@ absl::Status SnapshotDriver::AwaitEarlierTasks(const StoreQueue& queue,
                                                Task& task) {
   MutexLock lock(mu_);
   while (const Task* earlier = FindBlocker(queue, task)) {
-    if (task.cancelled || stopping_) break;
+    if (!task.cancellation.ok() || stopping_) break;
     task.progress.set_waiting_for(
         earlier->description + ", which writes the same tables to this store");
     changed_.Wait(mu_);
   }
   task.deposed = stopping_;
-  if (task.cancelled || stopping_) return SnapshotCancelled();
+  PARAMO_RETURN_IF_ERROR(task.cancellation);
+  if (stopping_) return SnapshotCancelled();
   task.started = true;
   task.advanced_at = clock_.Now();
   task.progress.clear_waiting_for();
@@ -412,7 +501,11 @@ void SnapshotDriver::RunSchedule(StoreQueue& queue, Task& task) {
     return;
   }
 
-  task.request = RequestOf(due.schedule(), calendar_.Now().time);
+  const absl::Time date = calendar_.Now().time;
+  {
+    MutexLock lock(mu_);
+    task.request = RequestOf(due.schedule(), date);
+  }
   const absl::Duration started = clock_.Now();
   const auto taken = Take(queue, task, RewriteAfter(due.schedule()));
   Schedules::Run run = {"", clock_.Now() - started, OutcomeOf(taken)};
@@ -468,7 +561,7 @@ absl::StatusOr<std::unique_ptr<BlobStore>> SnapshotDriver::Open(
   const auto open = [allowed = locations_, url = queue.url] {
     return OpenAllowedStore(allowed, url);
   };
-  auto store = interrupter_.Open(open, [this, &task] {
+  auto store = task.interrupter.Open(open, [this, &task] {
     MutexLock lock(mu_);
     task.advanced_at = clock_.Now();
   });
@@ -491,6 +584,7 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
   const CutContext cut = {
       .clock = clock_,
       .attempts = attempts_,
+      .operation = task.id,
       .description = task.description,
       .caller = task.caller,
       .tls = tls_,
@@ -507,7 +601,13 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
                                   .damage = damage,
                                   .rewrite_after = rewrite_after,
                                   .calendar = calendar_,
+                                  .erasures = erasures_,
                                   .cut = cut});
+  {
+    MutexLock lock(mu_);
+    task.is_taken = true;
+    if (!taken.ok() && !task.cancellation.ok()) taken = task.cancellation;
+  }
   Record(task, started, clock_.Now() - steady_start, taken);
   if (taken.ok()) RecordVersion(leadership_, task.request, *std::move(store));
   if (taken.ok() && !taken->rewrite.empty()) {
@@ -558,7 +658,7 @@ absl::Status SnapshotDriver::Report(Task& task,
     task.advanced_at = clock_.Now();
   }
   task.progress = progress;
-  while (!task.cancelled && !stopping_) {
+  while (task.cancellation.ok() && !stopping_) {
     const absl::Duration left = end - clock_.Now();
     if (left <= absl::ZeroDuration()) return absl::OkStatus();
     changed_.WaitFor(mu_, left);

@@ -9,7 +9,6 @@
 #include <vector>
 
 #include "common/base/mutex.h"
-#include "common/blob/interruptible_store.h"
 #include "common/blob/store_locations.h"
 #include "common/health/gauge_family.h"
 #include "common/metrics/metrics.h"
@@ -43,8 +42,16 @@ class SnapshotDriver {
                       const v1::CreateSnapshotRequest& request,
                       v1::SnapshotProgress* progress);
 
+  // The snapshots and copies that have not ended, whoever has requested them.
+  v1::ListOperationsReply ListOperations();
+  // For an operator. Does not block.
+  // Errors: NOT_FOUND            the snapshot has ended
+  //         FAILED_PRECONDITION  it is being committed
+  absl::Status Cancel(uint64_t id);
+
   const StoreLocations& locations() const { return locations_; }
   CopyDriver& copies() { return copies_; }
+  ErasureSharer& erasures() { return erasures_; }
 
  private:
   struct Task;
@@ -54,6 +61,7 @@ class SnapshotDriver {
   void Enqueue(const std::string& url, Task task)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Watch();
+  void AbandonHungStores() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void QueueDueSchedules(const v1::ListSchedulesReply& schedules)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   Schedules::Delays FindDelays(const v1::ListSchedulesReply& schedules) const
@@ -86,7 +94,7 @@ class SnapshotDriver {
   Counter& failed_;
   health::GaugeFamily missing_;  // used by watcher_
 
-  const StoreInterrupter interrupter_;
+  ErasureSharer erasures_{locations_};
   Attempts attempts_;
   CopyDriver copies_{leadership_, clock_, attempts_, tls_};
 
@@ -101,7 +109,7 @@ class SnapshotDriver {
   // The threads of finished tasks. They no longer take the mutex.
   std::vector<std::jthread> ended_ ABSL_GUARDED_BY(mu_);
 
-  std::thread watcher_;  // queues the schedules that are due
+  std::thread watcher_;  // queues due schedules, and waives claims
 };
 
 }  // namespace paramo

@@ -17,8 +17,8 @@ from support.local_cluster import PatientCluster
 from support.processes import spawn
 from support.s3_server import ACCESS_KEY, SECRET_KEY, Minio, Proxy
 from support.serving import release, serve
-from support.snapshots import cli, command, contents, table_names, train
-from support.storage_cluster import StorageCluster
+from support.snapshots import cli, command, contents, run, table_names, train
+from support.storage_cluster import CLI_PERIOD, StorageCluster
 from support.versions import (
     check_concurrent_writers, check_killed_publishers, contents_of, make_model)
 from support.waiting import TIMEOUT, wait_until
@@ -286,6 +286,29 @@ def hanging(proxy, monkeypatch, *parts):
         yield held
     finally:
         release.set()
+
+
+def test_a_snapshot_whose_store_hangs_can_be_cancelled(pair, name, store, proxy,
+                                                       monkeypatch):
+    def is_named():
+        return "moves wait for snapshot a" in run(pair, "status").stdout
+
+    train(pair.table(name, dim=2), range(100))
+    with ThreadPoolExecutor() as pool, hanging(
+            proxy, monkeypatch, "/chunks/") as held:
+        snapshot = pool.submit(pair.snapshot, "a", store)
+        wait_until(lambda: held)
+        with hanging(proxy, monkeypatch, "/"):  # the removal of its files too
+            drain = pool.submit(cli, pair, "server", "drain", 1)
+            wait_until(is_named, CLI_PERIOD)
+            [running] = cli(pair, "operation", "list")
+            cli(pair, "operation", "cancel", running["operation"])
+            drain.result()
+            with pytest.raises(paramo.Cancelled, match="an operator"):
+                snapshot.result()
+    assert store.list() == []
+    assert pair.snapshot("a", store).rows == 100
+    store.verify("a")
 
 
 def test_a_hung_store_blocks_no_other_store(cluster, name, proxy, tmp_path,
