@@ -1,16 +1,24 @@
 #include "client/loading/layered_table.h"
 
+#include <algorithm>
 #include <cstring>
 #include <deque>
 #include <numeric>
 #include <utility>
 
+#include "client/loading/served_erasures.h"
 #include "common/base/status.h"
 
 namespace paramo::serving {
 namespace {
 
-// The rows of one level that no later level overrides.
+std::shared_ptr<const erasure::ErasedKeySet> GetErasedKeys(
+    const LayeredTable& table) {
+  return table.hidden == nullptr ? nullptr : table.hidden->Get();
+}
+
+// The rows of one level that are neither erased nor overridden by a later
+// level.
 class LevelRows final : public SearchSource {
  public:
   LevelRows(const LayeredTable& table, size_t level, const Continue& proceed)
@@ -36,6 +44,7 @@ class LevelRows final : public SearchSource {
   }
 
   bool Hides(Key key) const override {
+    if (erased_ != nullptr && erased_->Contains(key)) return true;
     pending_.assign(1, 0);
     for (size_t i = level_ + 1; i < table_.levels.size(); ++i) {
       error_.Update(table_.levels[i].layer->Find(
@@ -70,6 +79,8 @@ class LevelRows final : public SearchSource {
   const LayeredTable& table_;
   const size_t level_;
   const Continue& proceed_;
+  const std::shared_ptr<const erasure::ErasedKeySet> erased_ =
+      GetErasedKeys(table_);
   mutable std::vector<uint32_t> pending_;
   mutable absl::Status error_;
 };
@@ -90,6 +101,13 @@ absl::Status LayeredTable::Lookup(absl::Span<const Key> keys,
     codec->encode(row, dim, /*seed=*/0, narrow.data());
     codec->decode(narrow.data(), dim, row);
   };
+  if (const auto erased = GetErasedKeys(*this)) {
+    const auto hidden = std::ranges::partition(indexes, [&](uint32_t index) {
+      return !erased->Contains(keys[index]);
+    });
+    for (const uint32_t index : hidden) write(index, nullptr);
+    indexes.erase(hidden.begin(), hidden.end());
+  }
   for (size_t i = levels.size(); i-- > 0 && !indexes.empty();) {
     PARAMO_RETURN_IF_ERROR(levels[i].layer->Find(keys, indexes, write));
   }

@@ -18,6 +18,8 @@
 
 namespace paramo::serving {
 
+class HiddenKeys;
+
 // Errors: those of Layer. Threads: any, once it is filled in.
 struct LayeredTable {
   // Versions share the layer and the index.
@@ -59,6 +61,8 @@ struct LayeredTable {
   std::optional<Similarity> indexed_for;
   SearchMeter* meter = nullptr;  // set together with indexed_for
   std::vector<Level> levels;     // oldest first; later ones override
+  // Lookups and searches treat these keys as absent. May be null.
+  std::shared_ptr<const HiddenKeys> hidden;
 };
 
 }  // namespace paramo::serving

@@ -94,11 +94,14 @@ absl::StatusOr<VersionPtr> VersionLoader::Load(uint64_t number,
                           ModelRecords::Load(registry_.store(), snapshot,
                                              options_.model, cache_, load));
   const VersionPtr earlier_attempt = std::exchange(unfinished, version);
-  for (const v1::ManifestTable& stored : snapshot.tables()) {
+  PARAMO_ASSIGN_OR_RETURN(const auto hidden, erasures_.Follow(snapshot));
+  for (int i = 0; i < snapshot.tables_size(); ++i) {
+    const v1::ManifestTable& stored = snapshot.tables(i);
     if (IsRecordStore(stored.spec().dim(), stored.spec().seed())) continue;
     LayeredTable& table = version->tables[stored.spec().name()];
     PARAMO_ASSIGN_OR_RETURN(table,
                             MakeEmptyTable(stored, version->records, options_));
+    table.hidden = hidden[i];
     PARAMO_RETURN_IF_ERROR(LoadLayers(stored, load, table));
   }
   if (options_.scores) {

@@ -10,6 +10,7 @@
 #include "client/loading/layer_cache.h"
 #include "client/loading/layer_reader.h"
 #include "client/loading/loaded_version.h"
+#include "client/loading/served_erasures.h"
 #include "common/versions/registry.h"
 
 namespace paramo::serving {
@@ -41,6 +42,7 @@ class VersionLoader {
   // Whether loading it again would repair it, or move a part into memory.
   bool CanImprove(const LoadedVersion& version) const;
 
+  ServedErasures& erasures() { return erasures_; }
   LayerCache& cache() { return cache_; }
   uint64_t rows_read() const { return reader_.rows_read(); }
 
@@ -51,6 +53,7 @@ class VersionLoader {
 
   const versions::Registry& registry_;
   const LoaderOptions options_;
+  ServedErasures erasures_{registry_.store()};
   LayerReader reader_;
   LayerCache cache_;
   std::map<std::string, SearchMeter> meters_;  // as options_.approximate

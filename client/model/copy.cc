@@ -7,6 +7,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "client/core/core.h"
+#include "client/model/erasure/late_erasures.h"
 #include "client/model/names.h"
 #include "client/model/operations.h"
 #include "client/model/publication.h"
@@ -57,11 +58,12 @@ class CopyAttempt {
     const bool built_in =
         manifest.origin == source && !manifest.worker_job.empty();
     request_.set_group(built_in ? manifest.worker_job : JobName(source));
+    PARAMO_RETURN_IF_ERROR(erasures_.Begin());
     PARAMO_RETURN_IF_ERROR(CopyRows());
     PARAMO_RETURN_IF_ERROR(CheckUnchanged(model));
     if (!options_.moments) PARAMO_RETURN_IF_ERROR(MarkRun(source));
     PARAMO_RETURN_IF_ERROR(CheckPublication(cluster_, publication_).status());
-    absl::Status status = Publish(cluster_, publication_);
+    absl::Status status = erasures_.Publish(publication_);
     if (status.ok() || absl::IsUnavailable(status) ||
         absl::IsDeadlineExceeded(status)) {
       staged_.clear();
@@ -111,6 +113,7 @@ class CopyAttempt {
       v1::TableSpec& spec = specs.emplace_back(source->spec());
       spec.set_name(StagingTableName(prefix_, id, request_.tables_size()));
       staged_[move.source.spec.name] = spec.name();
+      erasures_.Add({move.source.spec.name, spec.name(), move.target});
       v1::TableCopy& copy = *request_.add_tables();
       copy.set_source_id(move.source.id);
       copy.set_target(spec.name());
@@ -194,6 +197,7 @@ class CopyAttempt {
   std::map<std::string, std::string> staged_;  // source -> staging table
   v1::StartCopyRequest request_;
   Publication publication_;
+  LateErasures erasures_{cluster_};
 };
 
 }  // namespace

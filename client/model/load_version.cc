@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "client/model/erasure/late_erasures.h"
 #include "client/model/former_names.h"
 #include "client/model/names.h"
 #include "client/model/publication.h"
@@ -134,7 +135,7 @@ class VersionLoader {
     return old;
   }
 
-  absl::Status Stage(const VersionInfo& version, RestoreOptions options) {
+  absl::Status Stage(VersionInfo& version, RestoreOptions options) {
     const auto from = TablesUnder(saved_.model, saved_.model.info.name);
     const auto to = TablesUnder(loaded_, target_);
     client::FinalNames final_names;
@@ -143,10 +144,12 @@ class VersionLoader {
       options.tables.push_back(from[i].name);
       options.rename[from[i].name] = staged_[to[i].name] = NextStagingName();
       final_names[from[i].name] = to[i].name;
+      erasures_.Add({from[i].name, staged_[to[i].name], to[i].name});
     }
-    return client::ToAbsl(client::RestoreForRenaming(cluster_, version.snapshot,
-                                                     version.snapshot_url,
-                                                     options, final_names)
+    PARAMO_RETURN_IF_ERROR(erasures_.Begin());
+    return client::ToAbsl(client::RestoreForRenaming(
+                              cluster_, version.snapshot, version.snapshot_url,
+                              options, final_names, version.warnings)
                               .status());
   }
 
@@ -194,7 +197,7 @@ class VersionLoader {
       if (staged_.contains(name)) continue;
       publication.tables[obsolete.emplace_back(NextStagingName())] = table.id;
     }
-    const absl::Status status = Publish(cluster_, publication);
+    const absl::Status status = erasures_.Publish(std::move(publication));
     if (status.ok() || absl::IsUnavailable(status) ||
         absl::IsDeadlineExceeded(status)) {
       staged_.clear();
@@ -217,6 +220,7 @@ class VersionLoader {
   int staging_count_ = 0;
   std::string prefix_;                         // of the staging tables
   std::map<std::string, std::string> staged_;  // final name -> staging table
+  LateErasures erasures_{cluster_};
 };
 
 }  // namespace

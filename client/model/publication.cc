@@ -30,6 +30,9 @@ v1::PublishRestoreRequest RequestOf(const Publication& publication) {
   }
   for (const std::string& job : publication.jobs) request.add_remove_jobs(job);
   request.set_overwrite(publication.overwrite);
+  if (publication.erasure_count) {
+    request.set_erasure_count(*publication.erasure_count);
+  }
   return request;
 }
 

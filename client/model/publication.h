@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -36,6 +37,7 @@ struct Publication {
   std::map<std::string, uint32_t> tables;  // new name -> table id
   std::vector<std::string> jobs;           // to remove
   bool overwrite = false;  // drop the tables that have the new names
+  std::optional<uint64_t> erasure_count = {};  // as in PublishRestoreRequest
 };
 
 struct PublicationTerms {

@@ -24,6 +24,7 @@ absl::StatusOr<std::vector<std::string>> FindTablesInSnapshot(
   PARAMO_ASSIGN_OR_RETURN(const PublicationTerms terms,
                           CheckPublication(cluster, {}));
   RestoreOptions options;
+  options.load.allow_erased_keys = true;  // it loads only descriptions
   const uint64_t id = MakeRandomId();
   for (const char* suffix : {kStoreSuffix, kLayoutSuffix, kRunSuffix}) {
     const std::string table = TableName(name, suffix);

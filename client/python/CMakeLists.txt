@@ -16,7 +16,7 @@ pybind11_add_module(paramo_python MODULE NO_EXTRAS
 # The bindings that a training step does not use. An archive is linked after the
 # objects, so the module keeps the fully optimized copies of pybind11's inline functions.
 add_library(paramo_python_cold STATIC
-  cluster.cc federated.cc model.cc records.cc snapshot.cc takeover.cc)
+  cluster.cc erasure.cc federated.cc model.cc records.cc snapshot.cc takeover.cc)
 target_compile_options(paramo_python_cold PRIVATE ${PARAMO_QUICK_OPTIONS})
 set_target_properties(paramo_python_cold PROPERTIES CXX_VISIBILITY_PRESET hidden)
 target_link_libraries(paramo_python_cold PRIVATE pybind11::module paramo::client_federated

@@ -24,6 +24,7 @@ void BindGossip(pybind11::module_& module);
 void BindGroup(pybind11::module_& module);
 void BindFederated(pybind11::module_& module);
 void BindSnapshot(pybind11::module_& module);
+void BindErasure(pybind11::module_& module);
 void BindModel(pybind11::module_& module);
 void BindRecords(pybind11::module_& module);
 void BindServing(pybind11::module_& module);

@@ -58,6 +58,7 @@ PYBIND11_MODULE(_core, module) {
   paramo::python::BindGroup(module);
   paramo::python::BindFederated(module);
   paramo::python::BindSnapshot(module);
+  paramo::python::BindErasure(module);
   paramo::python::BindModel(module);
   paramo::python::BindRecords(module);
   paramo::python::BindServing(module);

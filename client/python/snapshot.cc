@@ -336,7 +336,7 @@ uint64_t ImportParts(ClusterHandle& cluster, const Table& table,
 
 void BindSnapshot(py::module_& module) {
   py::class_<LoadOptions>(module, "LoadOptions")
-      .def(py::init<uint32_t, std::string, uint32_t, uint32_t>());
+      .def(py::init<uint32_t, std::string, uint32_t, uint32_t, bool>());
   module.def("create_snapshot", &CreateNamed);
   module.def("restore_snapshot", &RestoreNamed);
   module.def("restore_keeping_rows", &RestoreKeepingRows);

@@ -1,5 +1,5 @@
 paramo_library(client/snapshot COLD
-  SOURCES cluster_date.cc erased_rows.cc job_writes.cc
+  SOURCES cluster_date.cc cluster_runs.cc erased_rows.cc job_writes.cc
     copy.cc create.cc export.cc inspect.cc restore.cc restore_plan.cc quota_room.cc
     results.cc row_loader.cc
     snapshot_reader.cc

@@ -3,6 +3,8 @@
 
 #include "client/snapshot/results.h"
 #include "common/base/status.h"
+#include "common/routing/erasure_log.h"
+#include "common/snapshot/erasures/run_source.h"
 #include "common/snapshot/repository.h"
 #include "paramo/snapshot.h"
 #include "paramo/v1/manifest.pb.h"
@@ -72,6 +74,20 @@ class ChunkCopier {
   uint64_t finished_bytes_ = 0;  // of the chunks before the current one
 };
 
+absl::Status CopyErasureLogs(BlobStore& from, BlobStore& to,
+                             const v1::Manifest& manifest) {
+  erasure::StoreRuns source(from);
+  erasure::StoreRuns target(to);
+  PARAMO_RETURN_IF_ERROR(source.Refresh());
+  for (const v1::ManifestTable& table : manifest.tables()) {
+    for (const std::string& log : ListErasureLogs(table.spec().name())) {
+      if (!source.files().contains(log)) continue;
+      PARAMO_RETURN_IF_ERROR(target.CopyFrom(source, log));
+    }
+  }
+  return absl::OkStatus();
+}
+
 absl::StatusOr<uint64_t> Copy(const std::string& name, const std::string& url,
                               const CopySnapshotOptions& options) {
   const std::string& new_name =
@@ -96,7 +112,8 @@ absl::StatusOr<uint64_t> client::CopySnapshotFiles(
     std::erase_if(chunks, [&](const Chunk& chunk) {
       return verified.contains(chunk.key()) && CheckChunkSize(to, chunk).ok();
     });
-    return copier.CopyAll(chunks);
+    PARAMO_RETURN_IF_ERROR(copier.CopyAll(chunks));
+    return CopyErasureLogs(from, to, manifest);
   };
   PARAMO_RETURN_IF_ERROR(
       SnapshotRepository(to).AddCopy(manifest, ReadHostDate(), copy_chunks));

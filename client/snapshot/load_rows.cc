@@ -1,6 +1,7 @@
 // Makes a table equal to a snapshot's by writing only the rows that differ.
 // See docs/internals/restore.md.
 #include <algorithm>
+#include <optional>
 #include <span>
 #include <utility>
 #include <vector>
@@ -71,19 +72,6 @@ bool ProbeUnchanged(Cluster& cluster, BlobStore& store,
   repository.Delete(probe, now).IgnoreError();
   return manifest.ok() && manifest->tables_size() == 1 &&
          HaveSameChunks(manifest->tables(0), saved);
-}
-
-absl::StatusOr<ErasedKeySet> FetchErasedKeys(Cluster& cluster,
-                                             const v1::Manifest& manifest,
-                                             const v1::ManifestTable& saved,
-                                             const Table& target) {
-  v1::Manifest loaded = manifest;
-  loaded.clear_tables();
-  *loaded.add_tables() = saved;
-  const ErasedRows erased(cluster, loaded,
-                          {{saved.spec().name(), target.name()}});
-  PARAMO_ASSIGN_OR_RETURN(auto sets, erased.Fetch(loaded));
-  return std::move(sets.front());
 }
 
 // Also verifies every file.
@@ -165,8 +153,10 @@ absl::StatusOr<bool> LoadRows(Cluster& cluster, const Table& target,
       ProbeUnchanged(cluster, *store, *saved, target, options.probe, date)) {
     return false;
   }
-  PARAMO_ASSIGN_OR_RETURN(const ErasedKeySet erased,
-                          FetchErasedKeys(cluster, manifest, *saved, target));
+  ErasedRows erasures(cluster, *store, manifest, {}, /*accepts_gaps=*/false);
+  const std::vector<TableAliases> names = {{options.table, target.name()}};
+  PARAMO_ASSIGN_OR_RETURN(const auto sets, erasures.Fetch(names));
+  const ErasedKeySet& erased = sets.front();
   const int64_t now = date.unix_seconds();
   const int64_t age = now - manifest.created_unix_ms() / 1000;
   RowMerger merger(
@@ -195,11 +185,13 @@ absl::StatusOr<bool> LoadRows(Cluster& cluster, const Table& target,
   };
   PARAMO_RETURN_IF_ERROR(
       VisitFinalRows(*store, *saved, "loading", options.progress, merge));
-  // An erasure during the load may have preceded the writing of its rows.
-  PARAMO_ASSIGN_OR_RETURN(const ErasedKeySet latest,
-                          FetchErasedKeys(cluster, manifest, *saved, target));
-  if (!options.dry_run && latest != erased) {
-    PARAMO_RETURN_IF_ERROR(DeleteErasedRows(cluster, target, latest));
+  if (!options.dry_run) {
+    // An erasure during the load may have preceded the writing of its rows.
+    erasures.NoteLeftOut(sets);
+    PARAMO_RETURN_IF_ERROR(erasures.Sweep(
+        names, [&](size_t) -> absl::StatusOr<std::optional<Table>> {
+          return target;
+        }));
   }
   return merger.has_changed();
 }

@@ -93,7 +93,9 @@ class Staging {
   }
 
   // `ids` are those of the staging tables, in the manifest's order.
-  absl::Status Publish(const std::vector<uint32_t>& ids, StagedLoad& load) {
+  absl::Status Publish(const std::vector<uint32_t>& ids, StagedLoad& load,
+                       const ErasedRows& erased) {
+    request_.set_erasure_count(erased.erasure_count());
     for (int i = 0; i < request_.tables_size(); ++i) {
       request_.mutable_tables(i)->set_staging_id(ids[i]);
     }
@@ -159,14 +161,16 @@ void RaiseRowLimits(v1::Manifest& manifest) {
 absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
                                      const std::string& url,
                                      const RestoreOptions& options,
-                                     const FinalNames& final_names) {
+                                     const FinalNames& final_names,
+                                     std::vector<std::string>& gaps) {
   PARAMO_RETURN_IF_ERROR(CheckLoadOptions(options));
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
   PARAMO_ASSIGN_OR_RETURN(v1::Manifest manifest,
                           SnapshotRepository(*store).Load(name));
   if (options.keep_rows) RaiseRowLimits(manifest);
   PARAMO_ASSIGN_OR_RETURN(const Date now, FetchClusterDate(cluster));
-  const ErasedRows erased(cluster, manifest, final_names);
+  ErasedRows erased(cluster, *store, manifest, final_names,
+                    options.load.allow_erased_keys);
   StagedLoad load(cluster, *store, options, erased, now.time);
   PARAMO_RETURN_IF_ERROR(load.Start());
   if (options.load.part > 0) {
@@ -179,25 +183,33 @@ absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
   PARAMO_ASSIGN_OR_RETURN(SnapshotInfo info, Summarize(manifest));
   PARAMO_ASSIGN_OR_RETURN(const auto renamed, load.FindRenamed(manifest));
   if (renamed) {
-    PARAMO_RETURN_IF_ERROR(load.DeleteErased(manifest, renamed->ids));
-    PARAMO_RETURN_IF_ERROR(staging.PlanCompletion(renamed->all));
-    PARAMO_RETURN_IF_ERROR(staging.Publish(renamed->ids, load));
+    PARAMO_RETURN_IF_ERROR(erased.RepeatAfterErasures([&] {
+      PARAMO_RETURN_IF_ERROR(load.DeleteErased(manifest, renamed->ids));
+      PARAMO_RETURN_IF_ERROR(staging.PlanCompletion(renamed->all));
+      return staging.Publish(renamed->ids, load, erased);
+    }));
     info.warnings.emplace_back(
         "an interrupted restore had published the stage; no rows were changed");
     return info;
   }
   PARAMO_ASSIGN_OR_RETURN(RestorePlan plan, staging.Plan());
   PARAMO_RETURN_IF_ERROR(ToAbsl(plan.refusal));
+  // A refusal must leave an earlier stage as it is.
+  PARAMO_RETURN_IF_ERROR(erased.Fetch(erased.ListAliases(manifest)).status());
   PARAMO_ASSIGN_OR_RETURN(const auto ids, load.Load(manifest));
+  gaps.append_range(erased.warnings());
   for (std::string& warning : load.WarnOfOtherStages()) {
     info.warnings.push_back(std::move(warning));
   }
   if (!options.publish) return info;
-  PARAMO_RETURN_IF_ERROR(load.DeleteErased(manifest, ids));
-  // Loading can take hours, in which jobs may have started.
-  PARAMO_ASSIGN_OR_RETURN(plan, staging.Plan());
-  PARAMO_RETURN_IF_ERROR(ToAbsl(plan.refusal));
-  PARAMO_RETURN_IF_ERROR(staging.Publish(ids, load));
+  PARAMO_RETURN_IF_ERROR(erased.RepeatAfterErasures([&]() -> absl::Status {
+    PARAMO_RETURN_IF_ERROR(load.DeleteErased(manifest, ids));
+    FaultPoint("client.restore.swept");
+    // Loading can take hours, in which jobs may have started.
+    PARAMO_ASSIGN_OR_RETURN(plan, staging.Plan());
+    PARAMO_RETURN_IF_ERROR(ToAbsl(plan.refusal));
+    return staging.Publish(ids, load, erased);
+  }));
   info.warnings.insert(info.warnings.end(), plan.warnings.begin(),
                        plan.warnings.end());
   std::erase_if(info.jobs,
@@ -220,13 +232,16 @@ absl::StatusOr<RestorePlan> DryRun(Cluster& cluster, const std::string& name,
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
   PARAMO_ASSIGN_OR_RETURN(v1::Manifest manifest,
                           SnapshotRepository(*store).Load(name));
-  const ErasedRows erased(cluster, manifest, {});
+  ErasedRows erased(cluster, *store, manifest, {},
+                    options.load.allow_erased_keys);
   PARAMO_ASSIGN_OR_RETURN(const RestoreSelection selection,
                           SelectForRestore(options, manifest));
   PARAMO_ASSIGN_OR_RETURN(
       RestorePlan plan, Staging(cluster, manifest, selection, options).Plan());
   if (plan.refusal.ok()) {
-    plan.refusal = SnapshotStatus("restore", erased.Fetch(manifest).status());
+    plan.refusal = SnapshotStatus(
+        "restore", erased.Fetch(erased.ListAliases(manifest)).status());
+    plan.warnings.append_range(erased.warnings());
   }
   plan.warnings.insert(plan.warnings.begin(), manifest.warnings().begin(),
                        manifest.warnings().end());
@@ -249,9 +264,10 @@ Result<SnapshotInfo> RestoreForRenaming(Cluster& cluster,
                                         const std::string& name,
                                         const std::string& url,
                                         const RestoreOptions& options,
-                                        const FinalNames& final_names) {
-  return SnapshotResult("restore",
-                        Restore(cluster, name, url, options, final_names));
+                                        const FinalNames& final_names,
+                                        std::vector<std::string>& warnings) {
+  return SnapshotResult(
+      "restore", Restore(cluster, name, url, options, final_names, warnings));
 }
 
 }  // namespace paramo::client
@@ -262,7 +278,10 @@ inline namespace sdk {
 Result<SnapshotInfo> RestoreSnapshot(Cluster& cluster, const std::string& name,
                                      const std::string& url,
                                      const RestoreOptions& options) {
-  return client::RestoreForRenaming(cluster, name, url, options, {});
+  std::vector<std::string> gaps;
+  auto info = client::RestoreForRenaming(cluster, name, url, options, {}, gaps);
+  if (info.ok()) info->warnings.append_range(gaps);
+  return info;
 }
 
 Result<RestorePlan> PlanRestore(Cluster& cluster, const std::string& name,

@@ -48,7 +48,7 @@ absl::Status CheckLoadOptions(const RestoreOptions& options) {
 }
 
 StagedLoad::StagedLoad(Cluster& cluster, BlobStore& store,
-                       const RestoreOptions& options, const ErasedRows& erased,
+                       const RestoreOptions& options, ErasedRows& erased,
                        absl::Time now)
     : cluster_(cluster),
       store_(store),
@@ -137,22 +137,14 @@ absl::Status StagedLoad::Assist(v1::Manifest& manifest) {
 
 absl::Status StagedLoad::DeleteErased(const v1::Manifest& manifest,
                                       const std::vector<uint32_t>& ids) {
-  absent_.resize(ids.size());
-  v1::LoadPlan plan;
-  for (const uint32_t id : ids) plan.add_tables()->set_staging_id(id);
-  while (true) {
-    PARAMO_ASSIGN_OR_RETURN(auto erased, erased_.Fetch(manifest));
-    if (erased == absent_) return absl::OkStatus();
+  const auto open = [&](size_t i) -> absl::StatusOr<std::optional<Table>> {
+    v1::LoadPlan plan;
+    plan.add_tables()->set_staging_id(ids[i]);
     PARAMO_ASSIGN_OR_RETURN(const auto tables, tables_->Open(plan));
-    for (size_t i = 0; i < tables.size(); ++i) {
-      // A table that is published already may have new rows for those keys.
-      if (erased[i] == absent_[i] || !IsStagingTableName(tables[i].name())) {
-        continue;
-      }
-      PARAMO_RETURN_IF_ERROR(DeleteErasedRows(cluster_, tables[i], erased[i]));
-    }
-    absent_ = std::move(erased);
-  }
+    if (!IsStagingTableName(tables[0].name())) return std::nullopt;
+    return tables[0];
+  };
+  return erased_.Sweep(erased_.ListAliases(manifest), open);
 }
 
 std::vector<std::string> StagedLoad::WarnOfOtherStages() const {
@@ -181,8 +173,9 @@ absl::Status StagedLoad::Finish() {
 absl::Status StagedLoad::LoadRounds(const v1::Manifest& manifest,
                                     const v1::LoadPlan& plan) {
   PARAMO_ASSIGN_OR_RETURN(const std::vector<Table> tables, tables_->Open(plan));
-  PARAMO_ASSIGN_OR_RETURN(const auto erased, erased_.Fetch(manifest));
-  if (stage_ == nullptr) absent_ = erased;
+  PARAMO_ASSIGN_OR_RETURN(const auto erased,
+                          erased_.Fetch(erased_.ListAliases(manifest)));
+  if (stage_ == nullptr) erased_.NoteLeftOut(erased);
   ParallelLoader loader(cluster_, store_, manifest, plan, tables, erased,
                         options_, now_);
   if (stage_ != nullptr) loader.Skip(stage_->rounds_done());

@@ -35,7 +35,7 @@ class StagedLoad {
  public:
   // The arguments outlive this object. `now` is the cluster's date.
   StagedLoad(Cluster& cluster, BlobStore& store, const RestoreOptions& options,
-             const ErasedRows& erased, absl::Time now);
+             ErasedRows& erased, absl::Time now);
   ~StagedLoad();
   StagedLoad(const StagedLoad&) = delete;
   StagedLoad& operator=(const StagedLoad&) = delete;
@@ -76,8 +76,7 @@ class StagedLoad {
   Cluster& cluster_;
   BlobStore& store_;
   const RestoreOptions& options_;
-  const ErasedRows& erased_;
-  std::vector<ErasedKeySet> absent_;  // by table, keys known to have no row
+  ErasedRows& erased_;
   const absl::Time now_;
   std::string prefix_;  // of the client's certificate
   std::unique_ptr<StagingTables> tables_;

@@ -48,11 +48,9 @@ inline constexpr size_t kTableNameBytesMax = 128;      // [a-z0-9][a-z0-9._-]*
 inline constexpr int kTensorRankMax = 16;
 inline constexpr uint64_t kRowsPerShardTableMax = uint64_t{1} << 31;
 
-// The coordinator's record of erased keys. Its hashes take 4 MB, half of a
-// control message, and those of one entry take 80 kB.
-inline constexpr size_t kErasedKeysMax = 500'000;
-inline constexpr size_t kErasuresMax = 10'000;
-inline constexpr size_t kKeysPerErasureMax = 10'000;
+// Distinct keys in the erasure log of one table. At 12 bytes each, they take
+// 240 MB in the cluster and in each store.
+inline constexpr uint64_t kErasedKeysDefault = 20'000'000;
 
 // ---- Requests in flight -----------------------------------------------------
 

@@ -9,6 +9,6 @@ paramo_library(common/health COLD
           speed_checks.cc table_check.cc zone_check.cc server_traffic.cc shard_count.cc
           checks.cc observation.cc trouble_monitor.cc troubles.cc
           holdup_watch.cc job_check.cc limit_check.cc old_jobs.cc quota_check.cc room_check.cc
-          disk_pace.cc miss_check.cc recovery_checks.cc table_use.cc
+          disk_pace.cc erasure_check.cc miss_check.cc recovery_checks.cc table_use.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_metrics paramo::common_health_outage
   PRIVATE_DEPS paramo::common_routing paramo::proto)

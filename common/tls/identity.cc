@@ -12,6 +12,7 @@
 #include "absl/strings/str_split.h"
 #include "common/base/log.h"
 #include "common/hash/name_key.h"
+#include "common/routing/erasure_log.h"
 
 namespace paramo::tls {
 namespace {
@@ -84,6 +85,10 @@ absl::Status Identity::CheckName(absl::string_view resource) const {
                      kNodeTablePrefix, "`, which are reserved"));
   }
   if (absl::StartsWith(resource, scope())) return absl::OkStatus();
+  // The coordinator copies these tables to the stores.
+  if (role == kNode && IsErasureLogName({resource.data(), resource.size()})) {
+    return absl::OkStatus();
+  }
   return absl::PermissionDeniedError(
       absl::StrCat(ToString(), " may use only names that start with `", scope(),
                    "`, not `", Printable(resource, 128), "`"));

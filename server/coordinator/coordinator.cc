@@ -211,6 +211,8 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   }
   address = advertised.value_or(bound).ToString();
   snapshots.SetAddress(address);
+  const auto own = federation_host->endpoint();
+  snapshots.erasures().SetCluster({own.address, own.tls_dir});
   dates.Start(address);
   return bound.ToString();
 }
@@ -241,6 +243,7 @@ absl::Status Coordinator::Parts::BeginTerm(
   // A change must outlast the detection of a server that will not apply it.
   core_options.applied_wait += options.times.failure - kSuspicionTime;
   core_options.rule_check = options.rule_check;
+  core_options.erased_keys_max = options.erased_keys_max;
   core_options.fence = fence;
   core_options.cluster_id = cluster_id;
   auto publish = [this](std::shared_ptr<const v1::ClusterState> state) {

@@ -49,6 +49,7 @@ struct CoordinatorOptions {
   absl::Duration crash_grace;    // likewise
   absl::Duration session_lease = absl::Hours(7 * 24);  // as in CoreOptions
   absl::Duration worker_lease = absl::Seconds(3);      // likewise
+  uint64_t erased_keys_max = kErasedKeysDefault;  // likewise
   FailureTimes times;
   AllowedUsers users;  // without TLS
   // With TLS, these two allow plaintext to and from other hosts.

@@ -89,6 +89,10 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
               "recover an offline shard once all its in-sync replicas are back "
               "with undamaged files, and accept the loss of unsynced pushes")
       .Rare();
+  config
+      .Int("erased-keys-limit", options.erased_keys_max, {1, 1'000'000'000},
+           "the most keys that are recorded as erased from one table")
+      .Rare();
   DeclareTimeFlags(config, options);
   config.Int(
       "shards", options.shards, {0, kShardsMax},

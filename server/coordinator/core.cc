@@ -219,8 +219,11 @@ absl::Status Core::LoadEntry(const std::string& key, const std::string& value) {
   if (absl::StartsWith(key, Schedules::kKeyPrefix)) {
     return schedules_.Load(value);
   }
-  if (key.starts_with(ErasedKeyRecord::kKeyPrefix)) {
-    return erased_keys_.Load(value);
+  if (key.starts_with(ErasureLogs::kKeyPrefix)) {
+    return erasure_logs_.Load(value);
+  }
+  if (key.starts_with(ErasureLogs::kOldKeyPrefix)) {
+    return erasure_logs_.LoadOld(value);
   }
   if (key.starts_with("altered_admission/")) {  // obsolete, in older stores
     changes_.Delete(key);
@@ -369,6 +372,7 @@ void Core::PublishState() {
   *state->mutable_quotas() = cluster_->quotas();
   state->set_replicas_are_default(!cluster_->replicas_are_chosen());
   records_.FillState(*state);
+  erasure_logs_.FillState(*state);
   versions_.FillState(state.get());
   version_ = state->version();
   published_ = state;

@@ -26,6 +26,7 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
+#include "common/base/limits.h"
 #include "server/coordinator/changes.h"
 #include "server/coordinator/closed_session_log.h"
 #include "server/coordinator/dates/date_record.h"
@@ -35,7 +36,7 @@
 #include "server/coordinator/membership.h"
 #include "server/coordinator/placement/liveness.h"
 #include "server/coordinator/recovery/duplicates.h"
-#include "server/coordinator/recovery/erased_keys.h"
+#include "server/coordinator/recovery/erasure_logs.h"
 #include "server/coordinator/recovery/foreign_servers.h"
 #include "server/coordinator/recovery/recovery.h"
 #include "server/coordinator/recovery/recovery_records.h"
@@ -76,6 +77,7 @@ class OpenSessionReply;
 class OpenSessionRequest;
 class PublishRestoreReply;
 class PublishRestoreRequest;
+class RecordErasureLogReply;
 class RecordErasureReply;
 class RenewSessionReply;
 class RenewSessionRequest;
@@ -118,6 +120,7 @@ struct CoreOptions {
   // in its place.
   StoreFence fence;
   uint64_t cluster_id = 0;
+  uint64_t erased_keys_max = kErasedKeysDefault;  // of one erasure log
 };
 
 class Core {
@@ -215,7 +218,8 @@ class Core {
   void ListSchedules(const v1::ListSchedulesRequest& request,
                      v1::ListSchedulesReply* reply, absl::Duration now,
                      Done done);
-  void RecordErasedKeys(const v1::ErasedKeys& request, absl::Time date,
+  void RecordErasureLog(const v1::RecordErasureLogRequest& request,
+                        v1::RecordErasureLogReply* reply, absl::Duration now,
                         Done done);
   void ListErasedKeys(const v1::ListErasedKeysRequest& request,
                       v1::ListErasedKeysReply* reply, absl::Duration now,
@@ -238,6 +242,7 @@ class Core {
   const Jobs& jobs() const { return jobs_; }
   FederationReports& federations() { return jobs_.federations(); }
   IdCounter& sessions() { return jobs_.sessions(); }
+  const ErasureLogs& erasure_logs() const { return erasure_logs_; }
   Groups& groups() { return groups_; }
   HandoverTurns& handover_turns() { return membership_->handover_turns(); }
   Quotas& quotas() { return quotas_; }
@@ -364,7 +369,7 @@ class Core {
   SessionLeases session_leases_{options_.session_lease};
   ClosedSessionLog closed_sessions_{MakeRandomId()};
   Schedules schedules_{changes_};
-  ErasedKeyRecord erased_keys_{changes_};
+  ErasureLogs erasure_logs_{changes_, options_.erased_keys_max};
   SnapshotOutcomes snapshot_outcomes_{changes_};
   Groups groups_{MakeRandomId(), [this](const v1::GroupSpec& group) {
                    return jobs_.ChooseLease(group);

@@ -4,6 +4,7 @@
 #include "common/base/limits.h"
 #include "common/base/release.h"
 #include "common/base/status.h"
+#include "common/routing/erasure_log.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
@@ -170,6 +171,12 @@ void Core::DropTable(const v1::DropTableRequest& request,
 void Core::ListTables(const v1::ListTablesRequest&, v1::ListTablesReply* reply,
                       absl::Duration, Done done) {
   catalogue_->FillList(reply);
+  const auto is_log = [](const v1::Table& table) {
+    return IsErasureLog(table.spec());
+  };
+  auto& tables = *reply->mutable_tables();
+  tables.erase(std::remove_if(tables.begin(), tables.end(), is_log),
+               tables.end());
   Reply(std::move(done), absl::OkStatus());
 }
 
@@ -396,24 +403,29 @@ void Core::ListSchedules(const v1::ListSchedulesRequest&,
   Reply(std::move(done), absl::OkStatus());
 }
 
-void Core::RecordErasedKeys(const v1::ErasedKeys& request, absl::Time date,
+// The servers keep the state from which `cluster recover` learns of the logs.
+void Core::RecordErasureLog(const v1::RecordErasureLogRequest& request,
+                            v1::RecordErasureLogReply*, absl::Duration,
                             Done done) {
-  Reply(std::move(done), erased_keys_.Add(request, date));
+  Answer answer;
+  answer.done = std::move(done);
+  answer.status = erasure_logs_.Record(request);
+  ReplyWhenApplied(std::move(answer));
 }
 
 void Core::ListErasedKeys(const v1::ListErasedKeysRequest& request,
                           v1::ListErasedKeysReply* reply, absl::Duration,
                           Done done) {
-  erased_keys_.FillList(request, *reply);
-  Reply(std::move(done), absl::OkStatus());
+  Reply(std::move(done), erasure_logs_.FillList(request, *reply));
 }
 
 void Core::PublishRestore(const v1::PublishRestoreRequest& request,
                           v1::PublishRestoreReply* reply, absl::Duration now,
                           Done done) {
   quotas_.Review(*published_, now);
-  const absl::Status room = quotas_.CheckPublication(request, *published_);
-  if (!room.ok()) return Reply(std::move(done), room);
+  absl::Status allowed = quotas_.CheckPublication(request, *published_);
+  allowed.Update(erasure_logs_.CheckPublication(request));
+  if (!allowed.ok()) return Reply(std::move(done), allowed);
   Answer answer;
   answer.done = std::move(done);
   const uint32_t newest_job = jobs_.newest_id();

@@ -9,6 +9,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/routing/table_error.h"
+#include "common/tls/permissions.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 
@@ -76,6 +77,12 @@ absl::Status CheckRequestScope(const tls::Identity& caller,
     PARAMO_RETURN_IF_ERROR(caller.CheckName(job));
   }
   return absl::OkStatus();
+}
+
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::ListErasedKeysRequest& request) {
+  if (!request.all_tables() || !caller.authenticated()) return absl::OkStatus();
+  return tls::CheckMethod(caller, "paramo.v1.Snapshots/RecordErasureLog");
 }
 
 absl::Status CheckStagingScope(const tls::Identity& caller,
@@ -184,12 +191,6 @@ std::vector<std::string> DescribeForAudit(const v1::DropTableRequest& request) {
     lines.push_back(OneLineText(table));
   }
   return lines;
-}
-
-std::vector<std::string> DescribeForAudit(const v1::ErasedKeys& request) {
-  v1::ErasedKeys tables = request;
-  tables.clear_hashes();
-  return {OneLineText(tables)};
 }
 
 void AuditLog::Record(const Call& call, const absl::Status& result) {

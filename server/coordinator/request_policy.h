@@ -25,8 +25,8 @@ class ClusterState;
 class CreateSnapshotRequest;
 class CreateTableRequest;
 class DropTableRequest;
-class ErasedKeys;
 class ListErasedKeysReply;
+class ListErasedKeysRequest;
 class ListEventsReply;
 class ListQuotasReply;
 class PublishRestoreRequest;
@@ -83,6 +83,10 @@ absl::Status CheckRequestScope(const tls::Identity& caller,
                                const v1::SnapshotSchedule& request);
 absl::Status CheckRequestScope(const tls::Identity& caller,
                                const v1::PublishRestoreRequest& request);
+// An erasure begins by asking about all tables, and so is refused before it
+// writes to a log unless the caller is an admin without a prefix.
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::ListErasedKeysRequest& request);
 // Publishing renames the staging tables, so they must be the caller's too.
 absl::Status CheckStagingScope(const tls::Identity& caller,
                                const v1::PublishRestoreRequest& request,
@@ -137,7 +141,6 @@ std::vector<std::string> DescribeForAudit(
     const v1::CreateTableRequest& request);
 std::vector<std::string> DescribeForAudit(const v1::DropTableRequest& request);
 // The log does not get the hashes.
-std::vector<std::string> DescribeForAudit(const v1::ErasedKeys& request);
 
 // Logs administrative calls. Threads: any.
 class AuditLog {

@@ -1,4 +1,4 @@
 paramo_library(server/copy COLD
-  SOURCES table_sink.cc
+  SOURCES own_cluster.cc table_sink.cc
   DEPS paramo::common_base
   PRIVATE_DEPS paramo::client_snapshot paramo::common_snapshot)

@@ -7,16 +7,13 @@
 #include "absl/strings/str_cat.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/row_loader.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/snapshot/chunk.h"
+#include "server/copy/own_cluster_internal.h"
 
 namespace paramo {
 namespace {
 
-// Connecting cannot be interrupted, so it proceeds in short attempts.
-constexpr std::chrono::seconds kConnectTimeout{3};
-constexpr int kConnectAttempts = 10;
 constexpr std::chrono::seconds kFlushGrace{1};
 
 absl::Status AbortIfTransient(const absl::Status& status) {
@@ -78,25 +75,10 @@ absl::Status TableSink::Close() {
 }
 
 absl::Status TableSink::Connect() {
-  ConnectOptions options;
-  options.addresses = cluster_.addresses;
-  options.tls_dir = cluster_.tls_dir;
-  options.timeout = kConnectTimeout;
-  options.shm = false;
-  options.keep_memory = false;  // the server configures its own allocator
-  options.log = [](const std::string& line) { LogWarning("%s", line); };
-  absl::Status status;
-  for (int attempt = 0; attempt < kConnectAttempts; ++attempt) {
-    PARAMO_RETURN_IF_ERROR(check_());
-    auto cluster = Cluster::Connect(options);
-    if (cluster.ok()) {
-      client_->cluster = *std::move(cluster);
-      return absl::OkStatus();
-    }
-    status = AbortIfTransient(client::ToAbsl(cluster.status()));
-    if (!absl::IsAborted(status)) break;
-  }
-  return status;
+  auto cluster = ConnectAsNode(cluster_, check_);
+  if (!cluster.ok()) return AbortIfTransient(cluster.status());
+  client_->cluster = *std::move(cluster);
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

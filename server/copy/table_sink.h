@@ -9,14 +9,9 @@
 
 #include "absl/status/status.h"
 #include "absl/strings/string_view.h"
+#include "server/copy/own_cluster.h"
 
 namespace paramo {
-
-// How a server reaches its own cluster.
-struct OwnCluster {
-  std::string addresses;  // of the coordinators, separated by commas
-  std::string tls_dir;    // empty without TLS
-};
 
 // Buffers up to 16 MiB of rows. It cannot be used after an error.
 // Errors: ABORTED  the cluster did not respond in time, or the table is gone

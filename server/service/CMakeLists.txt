@@ -14,7 +14,7 @@ paramo_library(server/service
     storage/memory_governor.cc storage/process_memory.cc
     storage/row_damage.cc storage/server_log.cc storage/server_storage.cc storage/storage_monitor.cc
     storage/disk_latency.cc storage/leftover_copies.cc storage/table_growth.cc
-    storage/purge.cc storage/purge_service.cc
+    storage/missed_purges.cc storage/purge.cc storage/purge_service.cc
     storage/copy_sizes.cc storage/storage_reporter.cc peers/copy_meter.cc
     control/position_reporter.cc
     startup/log_replayer.cc startup/mark_copies.cc

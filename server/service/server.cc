@@ -45,6 +45,7 @@
 #include "server/service/storage/derived_sizes.h"
 #include "server/service/storage/disk_latency.h"
 #include "server/service/storage/memory_governor.h"
+#include "server/service/storage/missed_purges.h"
 #include "server/service/storage/process_memory.h"
 #include "server/service/storage/purge_service.h"
 #include "server/service/storage/server_storage.h"
@@ -103,6 +104,7 @@ struct Server::Parts {
   absl::Status Listen();
   void SampleHealth();
   absl::Status Join();
+  void StartMissedPurges(const v1::ClusterState& first);
   void OnState(std::shared_ptr<const v1::ClusterState> state);
   void FillHeartbeat(v1::HeartbeatRequest& beat);
   uint64_t VersionInForce();
@@ -174,6 +176,7 @@ struct Server::Parts {
   std::unique_ptr<SearchService> search;
   std::unique_ptr<SnapshotAgent> snapshots;
   std::unique_ptr<PurgeService> purges;
+  std::unique_ptr<MissedPurges> missed_purges;  // from the first state on
   std::unique_ptr<MetricsHttp> metrics_http;
   std::unique_ptr<StartupReporter> startup_reporter;
   std::unique_ptr<LoadingReporter> loading_reporter;
@@ -506,9 +509,19 @@ void Server::Parts::FillHeartbeat(v1::HeartbeatRequest& beat) {
   }
 }
 
+void Server::Parts::StartMissedPurges(const v1::ClusterState& first) {
+  missed_purges =
+      std::make_unique<MissedPurges>(storage.meta(), *purges, state_watch);
+  const auto last = LastClusterState(storage.meta());
+  const absl::Status noted =
+      last.ok() ? missed_purges->Start(*last, first) : last.status();
+  if (!noted.ok()) LogWarning("noting missed erasures: %s", ToString(noted));
+}
+
 // On the link's watching thread. The order matters: a shard serves a state
 // before the service routes by it, and both before it is reported applied.
 void Server::Parts::OnState(std::shared_ptr<const v1::ClusterState> state) {
+  if (missed_purges == nullptr) StartMissedPurges(*state);
   auto view = MakeClusterView(state, data_service->view().get());
   absl::Status applied = view.status();
   if (view.ok()) {
@@ -628,6 +641,7 @@ absl::Status Server::Stop() {
   parts->state_watch.Stop();
   if (parts->data_server != nullptr) parts->data_server->Shutdown(kDrainTime);
   parts->search.reset();
+  parts->missed_purges.reset();
   parts->purges.reset();
   parts->snapshots.reset();
   parts->gauges.clear();

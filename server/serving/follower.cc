@@ -58,6 +58,7 @@ absl::Status Follower::problem() const {
 absl::Duration Follower::Step() {
   if (clock_.Now() >= next_poll_) {
     polled_ = Poll();
+    polled_.Update(pool_.RefreshErasures());
     next_poll_ = clock_.Now() + options_.poll_interval;
   }
   absl::Status problem = polled_;

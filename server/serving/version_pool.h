@@ -48,6 +48,9 @@ class VersionPool {
   // Renews the grace period of the version, if it is loaded.
   void Keep(uint64_t number);
 
+  // Hides the rows that were erased since the last call, in all versions.
+  absl::Status RefreshErasures() { return loader_.erasures().Refresh(); }
+
   uint64_t prepared() const;
   VersionPtr current() const;  // null before the first switch
   // Returns null unless the version is loaded. 0 stands for the current one.

@@ -244,8 +244,9 @@ class Shard final : public ReplicaListener, public FlushSource {
 
   // Whether this server has no copy of the shard from before a record that a
   // primary applied in `epoch` of `history`. Starts to delete such a copy if
-  // the shard's configuration no longer names this server.
-  bool CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn);
+  // the shard's configuration no longer names this server, and `may_discard`.
+  bool CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn,
+                        bool may_discard);
   // Rule 3.17. Starts to delete this copy if the configuration of `epoch` is
   // the newest one, has the copy's history and does not name this replica.
   void DeleteLeftover(Epoch epoch);

@@ -166,7 +166,8 @@ void Shard::MakeRoomFor(const v1::ShardState& state) {
 
 // The copy lacks a record that is committed, so no acknowledgement that it has
 // sent can make a primary take it for caught up (rule 3.13).
-bool Shard::CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn) {
+bool Shard::CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn,
+                             bool may_discard) {
   if (view_ == nullptr || replaying() || !checkpoints_.may_flush())
     return false;
   if (replica_->history() == history && applied() >= lsn) return true;
@@ -181,7 +182,7 @@ bool Shard::CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn) {
     return false;
   }
   if (replica_->last() == 0 && !checkpoints_.rows_lost()) return true;
-  OnVoid();
+  if (may_discard) OnVoid();
   return false;
 }
 

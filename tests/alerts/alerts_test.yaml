@@ -339,6 +339,16 @@ tests:
       - expr: *firing
         eval_time: 21m
         exp_samples: [{labels: '{alertname="ParamoDataLost"}', value: 1}]
+  - name: An erasure log passes three quarters of its limit
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_erased_keys{job="paramo"}', values: 75x19 76x20}
+      - {series: 'paramo_coordinator_erased_keys_limit{job="paramo"}', values: 100x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 24m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ParamoErasureLogNearlyFull"}', value: 1}]
   - name: A certificate expires within 14 days
     interval: 1m
     input_series:

@@ -9,7 +9,7 @@ area(client client_core fuzz.wire_reply fuzz.records cluster.*ClientModel
   cluster.SimpleClient)
 area(collectives client_collective client_compression server_groups fuzz.ring)
 area(commands client_cli e2e.Command e2e.Dev bad_input.Arguments
-  bad_input.Config fuzz.table_flags)
+  bad_input.Config fuzz.key_list fuzz.table_flags)
 area(compat)
 area(coordinator common_etcd common_routing coordinators etcd_kv
   server_defaults server_operations server_quotas server_session_leases
@@ -37,7 +37,8 @@ area(security coordinators python.copied_directory common_etcd
   "common_blob.*(Auth|Sign|Credential)" fuzz.refusal fuzz.tls)
 area(serving python.torch_versions fuzz.registry fuzz.rpc_session
   fuzz.infer_request)
-area(snapshots common_blob "[a-z0-9_.]*snapshot" fuzz.manifest fuzz.s3)
+area(snapshots common_blob "[a-z0-9_.]*snapshot" fuzz.manifest fuzz.s3
+  fuzz.erasure_run)
 area(storage integration_log server_log server_store server_table
   "cluster.*(Budget|Damaged|DataDirectory|Kill|Restart|SmallLog)"
   bad_input.Database bad_input.Store chaos.Evicting fuzz.stored_runs

@@ -48,6 +48,11 @@ void AddLoadFlags(Config& config, LoadOptions& load) {
             "and load only what it lacks")
       .Unit("NAME")
       .FlagOnly();
+  config
+      .Switch("allow-erased-keys", load.allow_erased_keys,
+              "load the rows even if the record of erased keys may be "
+              "incomplete")
+      .FlagOnly();
   // Shared by the setting and the check, which keeps it alive.
   const auto text = std::make_shared<std::string>("0/1");
   config

@@ -113,6 +113,9 @@ struct LoadOptions {
   // and each loads its `part`, counted from 0. Only part 0 publishes.
   uint32_t part = 0;
   uint32_t parts = 1;
+  // Loads the rows even if the record of erased keys may be incomplete, which
+  // otherwise is FAILED_PRECONDITION. The keys that it has are still left out.
+  bool allow_erased_keys = false;
 };
 
 struct RestorePlan {

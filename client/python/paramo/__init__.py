@@ -14,6 +14,7 @@ from paramo import _core
 from paramo.cluster import Cluster, connect
 from paramo.compression import CompressedAllReduce
 from paramo.dense import Dense
+from paramo.erasure import Erasure
 from paramo.errors import (Aborted, AlreadyExists, Cancelled, DataLoss,
                            DeadlineExceeded, FailedPrecondition,
                            InvalidArgument, NotFound,
@@ -51,7 +52,7 @@ __all__ = [
     "Aborted", "Ack", "Adagrad", "Adam", "AdamW", "AlreadyExists", "Async", "BSP",
     "Cancelled", "Cluster", "CompressedAllReduce", "Constant",
     "CreatedSnapshot", "DataLoss",
-    "DeadlineExceeded", "Dense", "FTRL", "FailedPrecondition",
+    "DeadlineExceeded", "Dense", "Erasure", "FTRL", "FailedPrecondition",
     "Federation", "Future",
     "Gossip", "GossipState", "Group",
     "Initializer", "InvalidArgument", "Job", "LocalCluster", "LocalReplicas",

@@ -22,6 +22,7 @@ from paramo.calls.push_future import PushFuture, UnreadPushes
 from paramo.calls.table_spec import (checked_limits, table_spec, tensor_spec,
                                      widen_new_blocks)
 from paramo.dense import Dense
+from paramo.erasure import ErasureMethods
 from paramo.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -138,7 +139,7 @@ def _connect_core(address: str, timeout: float | None,
     return _core.connect(address, _milliseconds(timeout, "timeout"), *options)
 
 
-class Cluster(GroupMethods, SnapshotMethods):
+class Cluster(ErasureMethods, GroupMethods, SnapshotMethods):
     """An open connection; use it as a context manager, from any thread."""
 
     def __init__(self, core: _core.Cluster, address: str,

@@ -195,18 +195,19 @@ class Models:
         threads: int = 8,
         stage: str | None = None,
         part: tuple[int, int] = (0, 1),
+        allow_erased_keys: bool = False,
     ) -> Version:
         """Creates the model `target` from a version, and returns that version.
 
         The new model has the optimizer state and the position in the data.
-        `threads`, `stage` and `part` are those of `Cluster.restore`.
+        The options after `store` are those of `Cluster.restore`.
 
         Raises:
             InvalidArgument: `target` is not a valid table name.
             AlreadyExists: the target or one of its tables exists.
         """
         source = self.versions(name, store)
-        load = _load_options(threads, stage, part)
+        load = _load_options(threads, stage, part, allow_erased_keys)
         # None would replace the model itself.
         return self._load(source, version, target or "", load)
 
@@ -219,6 +220,7 @@ class Models:
         threads: int = 8,
         stage: str | None = None,
         part: tuple[int, int] = (0, 1),
+        allow_erased_keys: bool = False,
     ) -> Version:
         """Replaces the model with one of its versions, and returns that.
 
@@ -230,7 +232,7 @@ class Models:
             FailedPrecondition: it has live workers.
             AlreadyExists: an unrelated table has a name that it needs.
         """
-        load = _load_options(threads, stage, part)
+        load = _load_options(threads, stage, part, allow_erased_keys)
         return self._load(self.versions(name, store), version, None, load)
 
     def _load(

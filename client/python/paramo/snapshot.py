@@ -232,6 +232,7 @@ class SnapshotMethods:
                 newer_jobs: NewerJobs = "refuse", models: Tables = None,
                 threads: int = 8, stage: str | None = None,
                 part: tuple[int, int] = (0, 1), publish: bool = True,
+                allow_erased_keys: bool = False,
                 progress: Progress = None) -> SnapshotInfo:
         """Verifies a snapshot, loads it and publishes its tables at once.
 
@@ -259,6 +260,8 @@ class SnapshotMethods:
             part: `(i, n)` if n processes make this call with the same stage.
                 Parts count from 0, and only part 0 publishes.
             publish: False leaves the rows in the stage.
+            allow_erased_keys: load the rows even if the record of erased keys
+                may be incomplete, which otherwise is FailedPrecondition.
 
         Raises:
             Aborted: another process has taken over the stage.
@@ -271,7 +274,8 @@ class SnapshotMethods:
         return _info(core.restore_snapshot(
             self._core, name, _text(url), _names(tables), dict(rename or {}),
             prefix, overwrite, jobs, _choice(newer_jobs),
-            _names(models, "models"), _load_options(threads, stage, part),
+            _names(models, "models"),
+            _load_options(threads, stage, part, allow_erased_keys),
             publish, _adapt(progress)))
 
     def plan_restore(self, name: str, url: Location | SnapshotStore, *,
@@ -352,11 +356,12 @@ def _choice(newer_jobs: NewerJobs) -> int:
     return choices.index(newer_jobs)
 
 
-def _load_options(threads: int, stage: str | None,
-                  part: tuple[int, int]) -> core.LoadOptions:
+def _load_options(threads: int, stage: str | None, part: tuple[int, int],
+                  allow_erased_keys: bool) -> core.LoadOptions:
     try:
         index, count = part
-        return core.LoadOptions(threads, stage or "", index, count)
+        return core.LoadOptions(threads, stage or "", index, count,
+                                bool(allow_erased_keys))
     except (TypeError, ValueError):
         raise InvalidArgument(
             f"threads is {threads!r}, stage {stage!r} and part {part!r}",

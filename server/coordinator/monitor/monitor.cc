@@ -11,6 +11,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/build.h"
 #include "common/base/periodic_thread.h"
+#include "common/health/erasure_check.h"
 #include "common/health/recovery_checks.h"
 #include "common/health/shard_health.h"
 #include "common/health/sickness_checks.h"
@@ -171,6 +172,11 @@ void SamplingMonitor::AddServerGauges() {
   add("paramo_coordinator_losses",
       "Recoveries that may have lost pushes, and are not yet acknowledged.",
       health::CountLosses);
+  add("paramo_coordinator_erased_keys", "Keys in the largest erasure log.",
+      health::CountErasedKeys);
+  add("paramo_coordinator_erased_keys_limit",
+      "Keys that an erasure log may hold; 0 before the first erasure.",
+      [](const auto& state) { return state.erased_keys_max(); });
   add("paramo_coordinator_shards_conflicting",
       "Shards with a conflicting copy that waits for an operator.",
       health::CountConflicts);

@@ -14,6 +14,7 @@
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/stored.pb.h"
 #include "server/coordinator/history/history.h"
+#include "server/coordinator/recovery/erasure_logs.h"
 #include "server/coordinator/tables/catalogue.h"
 
 namespace paramo {
@@ -151,6 +152,9 @@ void ReplaceEntries(const std::map<std::string, std::string>& entries,
   changes.Put("cluster", cluster.SerializeAsString());
   changes.Reserve(Catalogue::kDroppedKey,
                   state.dropped_tables().SerializeAsString());
+  for (const v1::ErasureLog& log : state.erasure_logs()) {
+    ErasureLogs::Store(log, changes);
+  }
   for (const v1::Server& server : state.servers()) {
     changes.Put(absl::StrCat("servers/", server.id()),
                 server.SerializeAsString());

@@ -9,6 +9,7 @@
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "common/routing/erasure_log.h"
 #include "common/routing/write_mark.h"
 #include "common/snapshot/manifest.h"
 #include "paramo/v1/snapshot.pb.h"
@@ -84,6 +85,8 @@ absl::StatusOr<std::string> AddTables(const v1::CreateSnapshotRequest& request,
   std::vector<std::string> staging;
   for (const v1::Table& table : state.tables()) {
     const std::string& name = table.spec().name();
+    // A restore must never set a log back.
+    if (IsErasureLog(table.spec())) continue;
     if (request.tables().empty() &&
         !(caller.CheckName(name).ok() && selection.HasTable(name))) {
       continue;
@@ -132,7 +135,7 @@ std::vector<std::string> FindLaterTables(const tls::Identity& caller,
   for (const v1::Table& table : state.tables()) {
     const std::string& name = table.spec().name();
     if (!planned.contains(table.id()) && caller.CheckName(name).ok() &&
-        !IsStagingTableName(name)) {
+        !IsStagingTableName(name) && !IsErasureLog(table.spec())) {
       later.push_back(name);
     }
   }

@@ -7,6 +7,7 @@
 #include "common/versions/registry.h"
 #include "paramo/v1/monitor.pb.h"
 #include "server/coordinator/snapshots/losses.h"
+#include "server/coordinator/snapshots/written_stores.h"
 
 namespace paramo {
 
@@ -97,7 +98,15 @@ void SnapshotOutcomes::FillVersionUsage(v1::ListSchedulesReply& reply) const {
 v1::StoredSnapshots SnapshotOutcomes::Read() const {
   v1::StoredSnapshots outcomes = Parse();
   outcomes.clear_lineage();
+  outcomes.clear_written();
   return outcomes;
+}
+
+void SnapshotOutcomes::EditWrittenStores(
+    absl::FunctionRef<void(v1::WrittenStores&)> edit) {
+  v1::StoredSnapshots outcomes = Parse();
+  edit(GetWrittenStores(outcomes));
+  if (outcomes.SerializeAsString() != stored_) Store(outcomes);
 }
 
 Lineage SnapshotOutcomes::BeginAttempt(uint64_t cluster_id,

@@ -6,6 +6,7 @@
 #include <set>
 #include <string>
 
+#include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
 #include "absl/time/time.h"
 #include "common/snapshot/lineage.h"
@@ -19,6 +20,7 @@ class Manifest;
 class StoredSnapshots;
 class StoredSnapshots_Entry;
 class StoredSnapshots_VersionStore;
+class WrittenStores;
 }  // namespace v1
 
 // The model of which the request takes a version, or "". Clients do not say
@@ -42,7 +44,9 @@ class SnapshotOutcomes {
   // The snapshot of the last version that was written to `url`, or "".
   std::string NewestVersion(const std::string& url) const;
   void FillVersionUsage(v1::ListSchedulesReply& reply) const;
-  v1::StoredSnapshots Read() const;  // without the lineage
+  v1::StoredSnapshots Read() const;  // without the lineage and the stores
+  // Stores the list of written_stores.h if `edit` changes it.
+  void EditWrittenStores(absl::FunctionRef<void(v1::WrittenStores&)> edit);
 
   // Records a new attempt. Returns the lineage that ends with it.
   Lineage BeginAttempt(uint64_t cluster_id, uint64_t snapshot_id,

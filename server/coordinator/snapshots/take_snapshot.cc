@@ -15,15 +15,18 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/routing/erasure_log.h"
 #include "common/routing/write_mark.h"
 #include "common/snapshot/manifest.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "server/coordinator/request_policy.h"
+#include "server/coordinator/snapshots/erasure_marks.h"
 #include "server/coordinator/snapshots/job_checkpoint.h"
 #include "server/coordinator/snapshots/losses.h"
 #include "server/coordinator/snapshots/manifest_builder.h"
 #include "server/coordinator/snapshots/outcomes.h"
+#include "server/coordinator/snapshots/written_stores.h"
 
 namespace paramo {
 namespace {
@@ -53,7 +56,9 @@ void Summarize(const v1::Manifest& manifest, v1::SnapshotProgress& progress) {
 
 std::set<std::string> ListTableNames(const v1::ClusterState& state) {
   std::set<std::string> names;
-  for (const auto& table : state.tables()) names.insert(table.spec().name());
+  for (const auto& table : state.tables()) {
+    if (!IsErasureLog(table.spec())) names.insert(table.spec().name());
+  }
   return names;
 }
 
@@ -109,7 +114,8 @@ class Attempt final : private CutSubject {
   absl::StatusOr<TakenSnapshot> Run() {
     PARAMO_RETURN_IF_ERROR(Begin());
     FaultPoint("coordinator.snapshot.begun");
-    absl::Status status = Write();
+    absl::Status status = erasures_.ReadStore();
+    if (status.ok()) status = Write();
     if (status.ok()) status = Commit();
     if (status.ok()) return taken_;
     // If this fails too, the next snapshot removes the files.
@@ -228,6 +234,7 @@ class Attempt final : private CutSubject {
       NoteLeftOut(later, "created", manifest_);
     }
     manifest_.set_created_unix_ms(absl::ToUnixMillis(ReadDate()));
+    erasures_.Mark(*core.published(), context_.cut.caller, manifest_);
     NoteTornSteps(level, *core.published(), manifest_);
     Groups::Pauses pauses = held.pauses;
     for (const auto& [name, step] : pauses) {
@@ -355,7 +362,25 @@ class Attempt final : private CutSubject {
     progress_.set_rows_done(progress_.rows_total());
   }
 
+  // An erasure is either in the state that this step sees, or finds the store
+  // in the list.
+  absl::Status ShareErasures() {
+    std::shared_ptr<const v1::ClusterState> state;
+    PARAMO_RETURN_IF_ERROR(context_.cut.with_core([&](Core& core) {
+      core.snapshot_outcomes().EditWrittenStores([&](v1::WrittenStores& list) {
+        NoteWrittenStore(context_.store.url(), ListLogsOfTables(manifest_),
+                         list);
+      });
+      state = core.published();
+      return absl::OkStatus();
+    }));
+    erasures_.CopyLogs(*state, context_.erasures, manifest_);
+    *progress_.mutable_warnings() = manifest_.warnings();
+    return absl::OkStatus();
+  }
+
   absl::Status Commit() {
+    PARAMO_RETURN_IF_ERROR(ShareErasures());
     for (const Chunk& chunk : AllChunks(manifest_)) {
       own_chunks_.erase(chunk.key());
     }
@@ -397,6 +422,7 @@ class Attempt final : private CutSubject {
 
   const SnapshotContext& context_;
   const SnapshotRepository repository_{context_.store};
+  ErasureMarks erasures_{context_.store};
   PrimaryClaim& claim_;
   bool& incremental_;
   Selection& selection_;

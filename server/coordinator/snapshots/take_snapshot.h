@@ -7,6 +7,7 @@
 
 #include "common/snapshot/repository.h"
 #include "server/coordinator/snapshots/cluster_cut.h"
+#include "server/coordinator/snapshots/erasure_sharer.h"
 #include "server/coordinator/snapshots/scrubber.h"
 
 namespace paramo {
@@ -23,6 +24,7 @@ struct SnapshotContext {
   const Scrubber::Damage& damage;
   absl::Duration rewrite_after;
   const Calendar& calendar;
+  ErasureSharer& erasures;
   CutContext cut;
 };
 

@@ -69,9 +69,9 @@ absl::Status Purge::AwaitShards() {
       bool conflicts = false;
       RunOn(*shard, [&] {
         conflicts = shard->replica().conflicts();
-        current = !conflicts &&
-                  shard->CatchUpOrDiscard(position.epoch(), position.history(),
-                                          position.lsn());
+        current = !conflicts && shard->CatchUpOrDiscard(
+                                    position.epoch(), position.history(),
+                                    position.lsn(), context_.discards_copies);
       });
       if (conflicts) {
         return absl::FailedPreconditionError(

@@ -24,6 +24,7 @@ class Purge {
     ServerStorage& storage;           // has its shards
     const std::string& data_dir;
     const std::atomic<bool>& cancelled;  // ends a rewrite early
+    bool discards_copies;  // that are behind and unused, instead of waiting
     // Called before each attempt at a step. An error ends the purge.
     std::function<absl::Status(const std::string& activity)> report;
   };

@@ -30,6 +30,16 @@ SideService PurgeService::Service() {
 
 absl::Status PurgeService::Poll(const v1::PurgeRequest& request,
                                 v1::PurgeReply& reply) {
+  return Advance(request, /*is_unattended=*/false, reply);
+}
+
+absl::Status PurgeService::PollUnattended(const v1::PurgeRequest& request,
+                                          v1::PurgeReply& reply) {
+  return Advance(request, /*is_unattended=*/true, reply);
+}
+
+absl::Status PurgeService::Advance(const v1::PurgeRequest& request,
+                                   bool is_unattended, v1::PurgeReply& reply) {
   if (request.id() == 0) return absl::InvalidArgumentError("the id is 0");
   const size_t shards = options_.storage.shards().shards().size();
   if (shards == 0) return absl::UnavailableError("the server is starting");
@@ -50,23 +60,27 @@ absl::Status PurgeService::Poll(const v1::PurgeRequest& request,
   }
   if (running_ == 0) {
     running_ = request.id();
+    is_unattended_ = is_unattended;
+    must_yield_ = false;
     activity_ = "starting";
     // This joins the previous thread, which no longer takes the lock.
-    thread_ = std::jthread([this, request] { Work(request); });
+    thread_ = std::jthread([=, this] { Work(request, is_unattended); });
   }
   const bool is_own = running_ == request.id();
   if (is_own) polled_at_ = options_.clock.Now();
+  if (!is_own && is_unattended_) must_yield_ = true;
   reply.set_activity(is_own ? activity_ : "waiting for another erasure");
   return absl::OkStatus();
 }
 
-void PurgeService::Work(const v1::PurgeRequest& request) {
+void PurgeService::Work(const v1::PurgeRequest& request, bool is_unattended) {
   pthread_setname_np(pthread_self(), "purge");
   options_.on_begin(request.table());
   Purge purge({.request = request,
                .storage = options_.storage,
                .data_dir = options_.data_dir,
                .cancelled = stopping_,
+               .discards_copies = !is_unattended,
                .report = std::bind_front(&PurgeService::Report, this)});
   auto result = purge.Run();
   LogInfo("purging the deleted rows of table %d: %s", request.table(),
@@ -84,6 +98,7 @@ absl::Status PurgeService::Report(const std::string& activity) {
     return absl::CancelledError("the server is stopping");
   }
   MutexLock lock(mu_);
+  if (must_yield_) return absl::CancelledError("another purge goes first");
   activity_ = activity;
   return options_.clock.Now() - polled_at_ > kPurgeLease
              ? absl::CancelledError("the command that asked for it has gone")

@@ -43,6 +43,11 @@ class PurgeService {
 
   SideService Service();
 
+  // As Purger.Purge, for a purge that no operator has asked for. It deletes no
+  // copy of a shard, and makes way for any other purge.
+  absl::Status PollUnattended(const v1::PurgeRequest& request,
+                              v1::PurgeReply& reply);
+
  private:
   struct Outcome {
     uint64_t id = 0;
@@ -50,7 +55,9 @@ class PurgeService {
   };
 
   absl::Status Poll(const v1::PurgeRequest& request, v1::PurgeReply& reply);
-  void Work(const v1::PurgeRequest& request);
+  absl::Status Advance(const v1::PurgeRequest& request, bool is_unattended,
+                       v1::PurgeReply& reply);
+  void Work(const v1::PurgeRequest& request, bool is_unattended);
   absl::Status Report(const std::string& activity);
 
   const Options options_;
@@ -58,7 +65,9 @@ class PurgeService {
   std::atomic<bool> stopping_{false};  // relaxed: the purge only polls it
 
   Mutex mu_;
-  uint64_t running_ ABSL_GUARDED_BY(mu_) = 0;  // the id; 0: none
+  uint64_t running_ ABSL_GUARDED_BY(mu_) = 0;        // the id; 0: none
+  bool is_unattended_ ABSL_GUARDED_BY(mu_) = false;  // the running purge
+  bool must_yield_ ABSL_GUARDED_BY(mu_) = false;     // likewise
   std::string activity_ ABSL_GUARDED_BY(mu_);
   absl::Duration polled_at_ ABSL_GUARDED_BY(mu_);
   std::deque<Outcome> outcomes_ ABSL_GUARDED_BY(mu_);  // oldest first

@@ -7,7 +7,7 @@ that their effects overlap.
 import signal
 import time
 
-from counted_load import COLD_KEYS
+from backups import Backups
 from healing import SERVERS_MAX
 from operated_site import Fault
 from support.waiting import wait_until
@@ -38,7 +38,8 @@ WEIGHTS = {
     "lose_store": 1,
     "restore_store": 1,
     "snapshot_or_restore": 2,
-    "erase": 2,
+    "erase": 3,
+    "copy_while_erasing": 1,
     "create_or_drop": 2,
     "trust_readiness": 3,
     "heal": 5,
@@ -49,7 +50,7 @@ class Operations:
     def __init__(self, site, healer, random):
         self._site, self._cluster = site, site.cluster
         self._healer, self._random = healer, random
-        self._snapshot = None  # the rows of the snapshot "saved"
+        self.backups = Backups(site, random)
 
     def heal(self, _):
         self._healer.heal()
@@ -184,6 +185,7 @@ class Operations:
         """A recovery needs a server that has seen the newest state."""
         self._healer.heal()
         self._cluster.lose_store()
+        self.backups.note_lost_store()
         self._healer.heal()
 
     def restore_store(self, _):
@@ -200,33 +202,15 @@ class Operations:
     # Tables
 
     def snapshot_or_restore(self, _):
-        cluster, load = self._cluster, self._site.load
-        store = cluster.root / "snapshots"
         self._healer.heal()
-        with load.held():
-            self._site.check_rows()
-            if self._snapshot is None:
-                tables = [f"--table={name}" for name in load.tables]
-                cluster.cli(
-                    "snapshot", "create", "saved", f"--to={store}", *tables
-                )
-                self._snapshot = {x: load.low[x].copy() for x in load.tables}
-                return
-            cluster.cli(
-                "snapshot", "restore", "saved", f"--from={store}", "--overwrite"
-            )
-            for name, rows in self._snapshot.items():
-                load.low[name][:] = load.high[name][:] = rows
-            self._site.check_rows()
+        self.backups.take_or_restore()
 
     def erase(self, _):
-        load = self._site.load
-        table = self._random.choice(load.tables)
-        key = self._random.choice(COLD_KEYS)
-        load.low[table][key] = 0
-        words = "table", "erase", table, f"--key={key}", "--wait=5s"
-        if self._cluster.ask(*words) is not None:
-            load.high[table][key] = 0
+        self.backups.erase()
+
+    def copy_while_erasing(self, _):
+        self._healer.heal()
+        self.backups.copy_while_erasing()
 
     def create_or_drop(self, _):
         # A weaker durability would change how all shards return.

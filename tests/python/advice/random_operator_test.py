@@ -1,7 +1,8 @@
 """Random operations and faults, after which only the cluster's advice heals.
 
 Every row must be exact, unless the guarantees allow a loss and the cluster has
-recorded it. PARAMO_CHAOS_SEEDS is a seed or FIRST-LAST. Each such seed also
+recorded it. No erased key may return, and every snapshot must restore.
+PARAMO_CHAOS_SEEDS is a seed or FIRST-LAST. Each such seed also
 goes through all of situations.py. A seed fixes the cluster and the steps, but
 not the scheduling of processes.
 """
@@ -77,6 +78,9 @@ def operate(site, seed):
     healer = Healer(site, random.Random(f"{seed} advice"))
     operations = Operations(site, healer, rng)
     rare = situations.Situations(site, healer, operations, rng)
+    rng.seed(f"{seed} first snapshot")
+    healer.heal()
+    operations.backups.take_snapshot()
     for number, step in enumerate(choose_steps(seed)):
         rng.seed(f"{seed} {number}")
         name = rng.choice(site.cluster.servers)
@@ -87,7 +91,8 @@ def operate(site, seed):
             getattr(operations, step)(name)
         time.sleep(rng.choice([0, 0, 0.2, 0.5, 1.5]))
         healer.check_processes()
-    healer.heal()
+    operations.copy_while_erasing(None)
+    operations.backups.check_all()
 
 
 @pytest.mark.parametrize("seed", range(SEEDS[0], SEEDS[-1] + 1))

@@ -51,6 +51,7 @@ class Situations:
         cluster = self._cluster
         self._site.destroy_disks(name)
         cluster.lose_store()
+        self._operations.backups.note_lost_store()
         survivors = [x.pid for x in cluster.processes.values()]
         with frozen(*survivors if self._random.random() < 0.7 else []):
             cluster.start(name, *cluster.coordinators)

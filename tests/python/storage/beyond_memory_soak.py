@@ -1,8 +1,9 @@
 """10^8 narrow rows train for half an hour on two replicas of 1 GiB each.
 
-A server is killed, a snapshot is taken, and 10^7 further rows expire. The run
-needs 45 GB of disk. Run pytest with -s to see each part's figures. PARAMO_ROWS
-and PARAMO_MINUTES change the size.
+A server is killed, a snapshot is taken, 10^7 further rows expire, 10,000 keys
+are erased, and a third server is added. The run needs 55 GB of disk. Run pytest
+with -s to see each part's figures. PARAMO_ROWS and PARAMO_MINUTES change the
+size.
 """
 
 import collections
@@ -12,15 +13,17 @@ import shutil
 import time
 
 import numpy as np
+from support import settling
 from support.storage_cluster import StorageCluster
 
 import paramo
 
 ROWS = int(float(os.environ.get("PARAMO_ROWS", "1e8")))
-PART_SECONDS = float(os.environ.get("PARAMO_MINUTES", "30")) * 10
+PART_SECONDS = float(os.environ.get("PARAMO_MINUTES", "30")) * 60 / 8
 OLD_ROWS, USED_OLD_ROWS = ROWS // 10, 100
 DIM, BATCH, FILL_BATCH, AHEAD = 4, 16_384, 100_000, 3
 LIMIT = 1 << 30
+ERASED = np.arange(ROWS, ROWS + 10_000)  # the ranks of keys that no step uses
 SPREAD = np.uint64(0x9E3779B97F4A7C15)
 
 
@@ -47,6 +50,7 @@ class Trainer:
         self.steps = 0
 
     def fill(self):
+        self.table.push(keys_of(ERASED), count_up(len(ERASED)))
         for table, rows in ((self.old, OLD_ROWS), (self.table, ROWS)):
             for first in reversed(range(0, rows, FILL_BATCH)):
                 ranks = np.arange(first, min(first + FILL_BATCH, rows))
@@ -134,12 +138,26 @@ def list_events(nodes, client, snapshots):
         nodes.cli("table", "alter", "old", age, "--yes")
         wait_for(lambda: count_old_rows() == USED_OLD_ROWS)
 
+    def erase():
+        assert client.erase("t", keys_of(ERASED)).found == len(ERASED)
+
+    def is_balanced():
+        count = len(nodes.servers)
+        return not settling.find_obstacle(nodes.address, count, balances=True)
+
+    def add_server():
+        nodes.start_server("server-3")
+        nodes.servers.append("server-3")
+        wait_for(is_balanced)
+
     return [
         ("training", None),
         ("killed server", kill),
         ("snapshot", snapshot),
         ("expiry", expire),
+        ("erasure", erase),
         ("training", None),
+        ("added server", add_server),
         ("training", None),
     ]
 
@@ -171,10 +189,11 @@ def test_rows_beyond_memory_train_steadily_and_exactly(tmp_path):
                 )
             rows = [
                 nodes.metric(x, "paramo_resident_row_bytes")
-                for x in nodes.servers
+                for x in nodes.servers[:2]  # the third holds only used rows
             ]
             assert min(rows) > LIMIT / 5  # the expired rows have left
             trainer.check(np.arange(0, ROWS, ROWS // 200_000))
+            assert not trainer.table.pull(keys_of(ERASED)).any()
             old = trainer.old.pull(keys_of(np.arange(2 * USED_OLD_ROWS)))
             assert (old[:USED_OLD_ROWS] == trainer.steps + 1).all()
             assert not old[USED_OLD_ROWS:].any()

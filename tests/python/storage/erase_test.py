@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +12,7 @@ import pytest
 from support.background import Background
 from support.serving import repeating
 from support.snapshots import cli, cli_error, contents, files, run, train
-from support.storage_cluster import FAILOVER, StorageCluster
+from support.storage_cluster import FAILOVER, StorageCluster, copy_sparse
 from support.versions import describe
 from support.waiting import wait_until
 
@@ -206,6 +207,31 @@ def test_servers_that_are_down_or_drained(tmp_path):
             cli(nodes, "server", "undrain", number)
             cli(nodes, "server", "drain", number % 3 + 1)
             assert contents(user.table) == expected
+
+
+def test_a_server_from_before_the_erasure_purges_itself(tmp_path):
+    with StorageCluster(tmp_path / "nodes", servers=2, shards=2, flags=FLAGS,
+                        failure_timeout=FAILOVER) as nodes:
+        nodes.start()
+        with paramo.connect(nodes.address) as cluster:
+            user = User(users_table(cluster))
+            user.train()
+            Background(nodes).wait_for_backups()
+            nodes.terminate("server-2")
+            copy_sparse(nodes.root / "server-2", tmp_path / "backup")
+            nodes.start()
+            nodes.settle()
+            assert erase(nodes).returncode == 0
+            nodes.terminate("server-2")
+            shutil.rmtree(nodes.root / "server-2")
+            (tmp_path / "backup").rename(nodes.root / "server-2")
+            (nodes.root / "server-2/RESTORED").touch()
+            assert user.holders(nodes.root)
+            nodes.start()
+            wait_until(lambda: "purging the deleted rows of table 1: done"
+                       in nodes.output("server-2"))
+            assert user.holders(nodes.root) == set()
+            assert set(contents(user.table)) == set(OTHERS)
 
 
 @pytest.fixture(scope="module")

@@ -130,7 +130,7 @@ def test_the_record_outlives_the_processes_and_the_table(nodes, tmp_path):
         client.table("users", 2)
     nodes.kill()
     stored = [x.read_bytes() for x in files(nodes.root / "coordinator")]
-    assert any(b"erased/" in x for x in stored)
+    assert any(b"erasure_logs/" in x for x in stored)
     for spelling in struct.pack("<Q", KEY), str(KEY).encode():
         assert not any(spelling in x for x in stored)
     nodes.start()

@@ -163,6 +163,13 @@ groups:
         annotations:
           summary: A recovery may have lost acknowledged pushes.
           runbook: docs/operate/runbook.md#paramodatalost
+      - alert: ParamoErasureLogNearlyFull
+        expr: paramo_coordinator_erased_keys > 0.75 * paramo_coordinator_erased_keys_limit
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The record of a table's erased keys is over three quarters full.
+          runbook: docs/operate/runbook.md#paramoerasurelognearlyfull
       - alert: ParamoServerOutOfReach
         expr: paramo_coordinator_servers_out_of_reach > 0
         for: 5m

@@ -249,6 +249,15 @@ std::map<std::string, Fault> FaultsByAlert() {
         },
         "table ads may have lost acknowledged pushes in a recovery at "
         "1970-01-01T00:00:00Z, because all replicas crashed"}},
+      {"ParamoErasureLogNearlyFull",
+       {[](Cluster& c) {
+          c.state.add_tables()->mutable_spec()->set_name("ads.erased-keys");
+          v1::ErasureLog& log = *c.state.add_erasure_logs();
+          log.set_name("ads.erased-keys");
+          log.set_keys(76);
+          c.state.set_erased_keys_max(100);
+        },
+        "nearly full: ads.erased-keys (76 of 100 keys)"}},
       {"ParamoDiskFull",
        {[](Cluster& c) { c.Set(3, "paramo_disk_full", 1); },
         "full, so pushes are refused: s3"}},

@@ -6,15 +6,12 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "absl/time/time.h"
 #include "client/core/control/control.h"
+#include "client/model/erasure/patience.h"
 
-namespace paramo::cli {
+namespace paramo::model {
 
-struct PurgeTimes {
-  absl::Duration call;   // for a process to respond
-  absl::Duration total;  // for all of the work
-};
+inline constexpr uint32_t kNoPurgedTable = 0;
 
 // A server whose files may still hold the rows.
 struct UnpurgedServer {
@@ -24,11 +21,10 @@ struct UnpurgedServer {
   bool retired = false;  // it is down, and was drained or replaced
 };
 
-// Covers the rows that were deleted before the call. Reports slow steps on
-// stderr.
-// Errors: those of the coordinator
+// Covers the rows that were deleted before the call. With kNoPurgedTable, it
+// removes only what dropped tables have left. Errors: those of the coordinator
 //         UNAVAILABLE  a shard has no primary, or shards keep moving
 absl::StatusOr<std::vector<UnpurgedServer>> PurgeCluster(
-    client::Control& control, uint32_t table, const PurgeTimes& times);
+    client::Control& control, uint32_t table, const Patience& patience);
 
-}  // namespace paramo::cli
+}  // namespace paramo::model

@@ -1,13 +1,11 @@
-#include "client/cli/commands/cluster_purge.h"
+#include "client/model/erasure/cluster_purge.h"
 
 #include <algorithm>
-#include <cstdio>
 #include <optional>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
-#include "absl/time/clock.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -16,11 +14,8 @@
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 
-namespace paramo::cli {
+namespace paramo::model {
 namespace {
-
-constexpr absl::Duration kPurgePollPeriod = absl::Milliseconds(100);
-constexpr absl::Duration kPurgeNotePeriod = absl::Seconds(10);
 
 // Errors: UNAVAILABLE unless every shard has a primary of its current epoch
 absl::StatusOr<v1::PurgeRequest> FetchPurgePositions(
@@ -79,12 +74,10 @@ uint64_t FindNewestLoss(const v1::ClusterState& state, uint32_t table) {
 // The purge of one server.
 class ServerPurge {
  public:
-  ServerPurge(const v1::Server& server, const Clock& clock,
-              absl::Duration timeout)
+  ServerPurge(const v1::Server& server, const Patience& patience)
       : server_(server),
-        clock_(clock),
-        timeout_(timeout),
-        answered_at_(clock.Now()),
+        patience_(patience),
+        answered_at_(clock_.Now()),
         noted_at_(answered_at_) {
     if (server.status() == v1::SERVER_STATUS_UP) return;
     reason_ = IsRetired() ? "it is down; wipe its data directory"
@@ -125,10 +118,9 @@ class ServerPurge {
       reason_ = absl::StrCat(
           "it keeps damaged files; delete ",
           Printable(absl::StrJoin(reply.kept_paths(), " and "), 4096));
-    } else if (answered_at_ - noted_at_ >= kPurgeNotePeriod) {
+    } else if (answered_at_ - noted_at_ >= Patience::kNotePeriod) {
       noted_at_ = answered_at_;
-      std::fprintf(stderr, "paramo: server %u is %s\n", server_.id(),
-                   activity_.c_str());
+      patience_.Note(absl::StrCat("server ", server_.id(), " is ", activity_));
     }
   }
 
@@ -143,29 +135,29 @@ class ServerPurge {
   }
 
   const v1::Server& server_;
-  const Clock& clock_;
-  const absl::Duration timeout_;
+  const Patience& patience_;
+  const Clock& clock_ = patience_.clock();
+  const absl::Duration timeout_ = patience_.timeout();
   absl::Duration answered_at_;
   absl::Duration noted_at_;
   std::string activity_ = "not responding";
   std::optional<std::string> reason_;  // set at the end; empty for success
 };
 
-std::vector<UnpurgedServer> PurgeServers(client::Control& control,
-                                         const v1::ClusterState& state,
-                                         const v1::PurgeRequest& request,
-                                         const Deadline& deadline,
-                                         absl::Duration timeout) {
-  const SteadyClock clock;
+absl::StatusOr<std::vector<UnpurgedServer>> PurgeServers(
+    client::Control& control, const v1::ClusterState& state,
+    const v1::PurgeRequest& request, const Deadline& deadline,
+    const Patience& patience) {
   std::vector<ServerPurge> purges;
   for (const v1::Server& server : state.servers()) {
-    purges.emplace_back(server, clock, timeout);
+    purges.emplace_back(server, patience);
   }
   bool ended = false;
   do {
+    PARAMO_RETURN_IF_ERROR(patience.CheckWanted());
     ended = true;
     for (ServerPurge& purge : purges) ended &= purge.Poll(control, request);
-  } while (!ended && deadline.SleepBeforeRetry(kPurgePollPeriod));
+  } while (!ended && deadline.SleepBeforeRetry(Patience::kPollPeriod));
   std::vector<UnpurgedServer> unpurged;
   for (const ServerPurge& purge : purges) purge.AddIfUnpurged(unpurged);
   return unpurged;
@@ -184,13 +176,13 @@ bool HaveSameEpochs(const v1::ClusterState& a, const v1::ClusterState& b) {
 // A server that gets a shard during its purge may receive old records from the
 // primary's log, so a change of any shard's replicas repeats the purge.
 absl::StatusOr<std::vector<UnpurgedServer>> PurgeCluster(
-    client::Control& control, uint32_t table, const PurgeTimes& times) {
-  const SteadyClock clock;
-  const Deadline deadline(clock, times.total);
-  Deadline patience = deadline.Within(times.call);
+    client::Control& control, uint32_t table, const Patience& patience) {
+  const absl::Duration timeout = patience.timeout();
+  const Deadline deadline = patience.StartWait();
+  Deadline failover = deadline.Within(timeout);
   std::optional<uint64_t> known_loss;
   while (true) {
-    PARAMO_ASSIGN_OR_RETURN(const auto before, control.State(times.call));
+    PARAMO_ASSIGN_OR_RETURN(const auto before, control.State(timeout));
     const uint64_t loss = FindNewestLoss(*before, table);
     if (loss > known_loss.value_or(loss)) {
       return absl::AbortedError(
@@ -198,25 +190,27 @@ absl::StatusOr<std::vector<UnpurgedServer>> PurgeCluster(
           "command");
     }
     known_loss = loss;
-    auto request = FetchPurgePositions(control, *before, times.call);
+    auto request = FetchPurgePositions(control, *before, timeout);
     if (!request.ok()) {
-      if (patience.SleepBeforeRetry(kPurgePollPeriod)) continue;
+      if (failover.SleepBeforeRetry(Patience::kPollPeriod)) continue;
       return request.status();
     }
     request->set_id(MakeRandomId());
     request->set_table(table);
-    PARAMO_RETURN_IF_ERROR(RecordPurgePositions(control, *request, times.call));
-    std::vector<UnpurgedServer> unpurged =
-        PurgeServers(control, *before, *request, deadline, times.call);
-    PARAMO_ASSIGN_OR_RETURN(const auto after, control.State(times.call));
+    if (table != kNoPurgedTable) {
+      PARAMO_RETURN_IF_ERROR(RecordPurgePositions(control, *request, timeout));
+    }
+    PARAMO_ASSIGN_OR_RETURN(
+        auto unpurged,
+        PurgeServers(control, *before, *request, deadline, patience));
+    PARAMO_ASSIGN_OR_RETURN(const auto after, control.State(timeout));
     if (HaveSameEpochs(*before, *after)) return unpurged;
     if (deadline.passed()) {
       return absl::UnavailableError("shards kept moving until --wait ended");
     }
-    std::fputs("paramo: shards have moved, so the servers begin again\n",
-               stderr);
-    patience = deadline.Within(times.call);
+    patience.Note("shards have moved, so the servers begin again");
+    failover = deadline.Within(timeout);
   }
 }
 
-}  // namespace paramo::cli
+}  // namespace paramo::model

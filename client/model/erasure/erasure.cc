@@ -1,0 +1,283 @@
+// The steps of an erasure. docs/internals/erasure.md explains their order.
+#include "paramo/erasure.h"
+
+#include <algorithm>
+#include <map>
+#include <utility>
+
+#include "absl/functional/function_ref.h"
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
+#include "absl/time/clock.h"
+#include "client/core/core.h"
+#include "client/model/erasure/cluster_purge.h"
+#include "client/model/erasure/log_writer.h"
+#include "client/model/erasure/scope.h"
+#include "client/model/erasure/store_updates.h"
+#include "client/snapshot/results.h"
+#include "common/base/fault_point.h"
+#include "common/base/log.h"
+#include "common/base/sort_by_key.h"
+#include "common/base/status.h"
+#include "paramo/v1/cluster.pb.h"
+
+namespace paramo::model {
+namespace {
+
+// The values of one request, which keeps other requests of a shard waiting.
+constexpr size_t kErasedFloatsPerCall = size_t{1} << 19;
+constexpr size_t kErasedKeysPerCallMax = 16'384;
+
+using OnKeys = absl::FunctionRef<absl::Status(std::span<const uint64_t>)>;
+
+absl::Status ForEachBatch(const Table& table, std::span<const uint64_t> keys,
+                          OnKeys call) {
+  const size_t step = std::clamp<size_t>(kErasedFloatsPerCall / table.dim(), 1,
+                                         kErasedKeysPerCallMax);
+  for (size_t at = 0; at < keys.size(); at += step) {
+    PARAMO_RETURN_IF_ERROR(
+        call(keys.subspan(at, std::min(step, keys.size() - at))));
+  }
+  return absl::OkStatus();
+}
+
+// Returns those of `keys` that one of the tables has, in ascending order.
+absl::StatusOr<std::vector<uint64_t>> FindStoredKeys(
+    const std::vector<Table>& tables, std::span<const uint64_t> keys) {
+  std::vector<uint64_t> stored;
+  for (const Table& table : tables) {
+    PARAMO_RETURN_IF_ERROR(ForEachBatch(table, keys, [&](auto batch) {
+      const auto rows = table.Read(batch);
+      for (size_t i = 0; rows.ok() && i < batch.size(); ++i) {
+        if (rows->counters[i].count > 0) stored.push_back(batch[i]);
+      }
+      return client::ToAbsl(rows.status());
+    }));
+  }
+  SortDistinct(stored);
+  return stored;
+}
+
+class Eraser {
+ public:
+  Eraser(Cluster& cluster, const ErasureRequest& request,
+         const EraseOptions& options)
+      : cluster_(cluster), request_(request), options_(options) {}
+
+  absl::StatusOr<ErasureResult> Run() {
+    PARAMO_ASSIGN_OR_RETURN(scope_, FindErasureScope(cluster_, request_));
+    PARAMO_RETURN_IF_ERROR(Annotate(Prepare(), "nothing was erased"));
+    PARAMO_RETURN_IF_ERROR(DeleteRows());
+    PARAMO_RETURN_IF_ERROR(
+        stores_.Start(logs_.ListToShare(scope_.logs), scope_));
+    FaultPoint("client.erase.shared");
+    PARAMO_RETURN_IF_ERROR(Annotate(
+        Purge(), "the rows are deleted, but files may still hold them"));
+    PARAMO_RETURN_IF_ERROR(AwaitStores());
+    PARAMO_RETURN_IF_ERROR(CheckStillErased());
+    if (!failures_.empty()) {
+      return absl::AbortedError(absl::StrJoin(failures_, "\n"));
+    }
+    WarnOfOtherTables();
+    for (const Table& table : scope_.tables)
+      result_.tables.push_back(table.name());
+    result_.former_tables.assign_range(scope_.former_tables);
+    result_.keys = scope_.keys.size();
+    return std::move(result_);
+  }
+
+ private:
+  absl::Status Prepare() {
+    PARAMO_RETURN_IF_ERROR(stores_.FindOwnTargets(scope_));
+    PARAMO_RETURN_IF_ERROR(logs_.Start());
+    if (scope_.keys.empty()) return absl::OkStatus();
+    PARAMO_ASSIGN_OR_RETURN(const auto stored,
+                            FindStoredKeys(scope_.tables, scope_.keys));
+    result_.found = stored.size();
+    PARAMO_RETURN_IF_ERROR(CheckNoRawIds(stored));
+    return logs_.Announce(scope_.logs, scope_.keys);
+  }
+
+  // A number is a hashed key of the model if it has a row, or has been erased.
+  absl::Status CheckNoRawIds(const std::vector<uint64_t>& stored) {
+    if (!scope_.may_be_raw_ids || stored.size() == scope_.keys.size()) {
+      return absl::OkStatus();
+    }
+    PARAMO_ASSIGN_OR_RETURN(const auto earlier, logs_.FetchKeys(scope_.logs));
+    for (const uint64_t key : scope_.keys) {
+      if (std::ranges::binary_search(stored, key) || earlier.Contains(key)) {
+        continue;
+      }
+      return absl::InvalidArgumentError(absl::StrCat(
+          "the keys of a built-in model are hashes, and ", key,
+          " is not one of them; to erase a value of the data, add --column "
+          "NAME"));
+    }
+    return absl::OkStatus();
+  }
+
+  // A restore that was published before the confirmation has not applied it.
+  absl::Status DeleteRows() {
+    while (!scope_.keys.empty()) {
+      FaultPoint("client.erase.announced");
+      for (const Table& table : scope_.tables) {
+        const absl::Status deleted =
+            ForEachBatch(table, scope_.keys, [&](auto batch) {
+              PARAMO_RETURN_IF_ERROR(patience_.CheckWanted());
+              return client::ToAbsl(table.Delete(batch).status());
+            });
+        if (!absl::IsNotFound(deleted)) PARAMO_RETURN_IF_ERROR(deleted);
+      }
+      FaultPoint("client.erase.deleted");
+      PARAMO_RETURN_IF_ERROR(logs_.Confirm(scope_.logs, scope_.keys));
+      PARAMO_ASSIGN_OR_RETURN(const bool is_replaced, HasOtherTables());
+      if (!is_replaced) break;
+      absl::SleepFor(Patience::kPollPeriod);  // until this client knows of them
+      PARAMO_ASSIGN_OR_RETURN(scope_, FindErasureScope(cluster_, request_));
+    }
+    return absl::OkStatus();
+  }
+
+  // Asks the coordinator, because this client's view may be late.
+  absl::StatusOr<bool> HasOtherTables() {
+    std::map<std::string, uint32_t> ids;
+    for (const Table& table : scope_.tables)
+      ids[table.name()] = table.info().id;
+    if (ids.empty()) ids[request_.table] = kNoPurgedTable;
+    for (const auto& [name, id] : ids) {
+      const auto now = control_.DescribeTable(name, patience_.timeout());
+      if (!absl::IsNotFound(now.status())) PARAMO_RETURN_IF_ERROR(now.status());
+      if ((now.ok() ? (*now)->id() : kNoPurgedTable) != id) return true;
+    }
+    return false;
+  }
+
+  absl::Status Purge() {
+    std::vector<uint32_t> ids;
+    for (const Table& table : scope_.tables) ids.push_back(table.info().id);
+    if (ids.empty()) ids.push_back(kNoPurgedTable);
+    std::map<uint32_t, UnpurgedServer> unpurged;
+    for (const uint32_t id : ids) {
+      PARAMO_ASSIGN_OR_RETURN(const auto servers,
+                              PurgeCluster(control_, id, patience_));
+      for (const auto& server : servers) unpurged.emplace(server.id, server);
+    }
+    for (const auto& [id, server] : unpurged) {
+      if (server.retired) ++result_.retired_servers;
+      (server.retired ? result_.warnings : failures_)
+          .push_back(
+              absl::StrCat("server ", id, " (", Printable(server.address),
+                           ") may still hold the rows: ", server.reason));
+    }
+    return absl::OkStatus();
+  }
+
+  // Stores are often deleted, so a missing one does not fail the erasure.
+  absl::Status AwaitStores() {
+    PARAMO_ASSIGN_OR_RETURN(const StoreOutcomes stores, stores_.Finish());
+    for (const auto& [url, outcome] : stores) {
+      if (outcome.ok()) {
+        result_.stores.push_back(url);
+        continue;
+      }
+      (absl::IsNotFound(outcome) ? result_.warnings : failures_)
+          .push_back(absl::StrCat("the store ", Printable(url),
+                                  " lacks the erasure: ", outcome.message(),
+                                  "; repeat the erasure once it works, or add "
+                                  "--forget-store if it is gone for good"));
+    }
+    return absl::OkStatus();
+  }
+
+  absl::Status CheckStillErased() {
+    PARAMO_ASSIGN_OR_RETURN(const auto stored,
+                            FindStoredKeys(scope_.tables, scope_.keys));
+    if (stored.empty()) return absl::OkStatus();
+    return absl::AbortedError(absl::StrCat(
+        DescribeErasedKey(request_, scope_, stored.front()),
+        " was written again during the erasure; remove it from the training "
+        "data and repeat the erasure"));
+  }
+
+  void WarnOfOtherTables() {
+    if (scope_.keys.empty()) return;
+    for (const std::string& table : FindWorkerJobTables(cluster_, scope_)) {
+      result_.warnings.push_back(absl::StrCat(
+          "table ", Printable(table),
+          " of an unfinished job may still hold the keys; ",
+          table.ends_with(".use_lists") ? "finish the job, or drop that table"
+                                        : "erase them there too"));
+    }
+    // Listed after the confirmation, which every later copy applies.
+    const auto models = ListModels(cluster_);
+    if (!models.ok()) {
+      return result_.warnings.push_back(
+          "copies of the model may still hold the keys: " +
+          models.status().message());
+    }
+    for (const std::string& name : FindRelatedTables(*models, scope_)) {
+      if (!MayHaveKeys(name)) continue;
+      result_.warnings.push_back(absl::StrCat(
+          "table ", Printable(name),
+          " of another model may still hold the keys; if that model is a copy "
+          "or a branch, erase them there too"));
+    }
+  }
+
+  bool MayHaveKeys(const std::string& name) {
+    const auto table = cluster_.OpenTable(name);
+    if (!table.ok()) return table.status().code() != Code::kNotFound;
+    const auto stored = FindStoredKeys({*table}, scope_.keys);
+    return !stored.ok() || !stored->empty();
+  }
+
+  Cluster& cluster_;
+  const ErasureRequest& request_;
+  const EraseOptions& options_;
+  client::Control& control_ = cluster_.core().control();
+  const Patience patience_{options_, cluster_.core().clock()};
+  LogWriter logs_{cluster_, patience_};
+  StoreUpdates stores_{cluster_, options_, patience_};
+  ErasureScope scope_;
+  std::vector<std::string> failures_;
+  ErasureResult result_;
+};
+
+Result<ErasureResult> Erase(Cluster& cluster, const ErasureRequest& request,
+                            const EraseOptions& options) {
+  auto result = Eraser(cluster, request, options).Run();
+  if (result.ok()) return *std::move(result);
+  ErrorDetails details;
+  details.message = std::string(result.status().message());
+  details.action = "table erase";
+  details.hint = "see docs/serve/erasing.md";
+  return Status(static_cast<Code>(result.status().code()), std::move(details));
+}
+
+}  // namespace
+}  // namespace paramo::model
+
+namespace paramo {
+inline namespace sdk {
+
+Result<ErasureResult> EraseKeys(Cluster& cluster, const std::string& table,
+                                std::span<const uint64_t> keys,
+                                const EraseOptions& options) {
+  return model::Erase(
+      cluster, {.table = table, .keys = keys, .dropped = options.dropped},
+      options);
+}
+
+Result<ErasureResult> EraseValues(Cluster& cluster, const std::string& model,
+                                  const std::string& column,
+                                  std::span<const std::string> values,
+                                  const EraseOptions& options) {
+  if (column.empty()) {
+    return Status(Code::kInvalidArgument, "the name of the column is empty");
+  }
+  return model::Erase(
+      cluster, {.table = model, .column = column, .values = values}, options);
+}
+
+}  // namespace sdk
+}  // namespace paramo

@@ -1,0 +1,65 @@
+#include "server/coordinator/snapshots/written_stores.h"
+
+#include <algorithm>
+
+#include "common/base/log.h"
+#include "common/blob/blob_store.h"
+#include "paramo/v1/monitor.pb.h"
+
+namespace paramo {
+namespace {
+
+constexpr int kWrittenStoresMax = 512;  // about 50 kB
+
+auto FindWrittenStore(const std::string& url, v1::WrittenStores& list) {
+  const std::string normalized = NormalizeStoreUrl(url).value_or(url);
+  auto& stores = *list.mutable_stores();
+  return std::find_if(stores.begin(), stores.end(), [&](const auto& store) {
+    return store.url() == normalized;
+  });
+}
+
+}  // namespace
+
+v1::WrittenStores& GetWrittenStores(v1::StoredSnapshots& outcomes) {
+  if (outcomes.has_written()) return *outcomes.mutable_written();
+  v1::WrittenStores& list = *outcomes.mutable_written();
+  for (const auto& store : outcomes.version_stores()) {
+    NoteWrittenStore(store.url(), {}, list);
+  }
+  for (const auto& snapshot : outcomes.recent()) {
+    if (snapshot.error().empty()) NoteWrittenStore(snapshot.url(), {}, list);
+  }
+  return list;
+}
+
+void NoteWrittenStore(const std::string& url, const std::set<std::string>& logs,
+                      v1::WrittenStores& list) {
+  auto& stores = *list.mutable_stores();
+  v1::WrittenStores::Store store;
+  if (const auto known = FindWrittenStore(url, list); known != stores.end()) {
+    store = *known;
+    stores.erase(known);
+  } else {
+    store.set_url(NormalizeStoreUrl(url).value_or(url));
+    store.set_has_unknown_tables(logs.empty());
+  }
+  for (const std::string& log : logs) {
+    if (!store.has_log_prefix()) store.set_log_prefix(log);
+    std::string& prefix = *store.mutable_log_prefix();
+    prefix.erase(std::ranges::mismatch(prefix, log).in1, prefix.end());
+  }
+  *stores.Add() = store;
+  if (stores.size() <= kWrittenStoresMax) return;
+  LogWarning("store %s gets no more erasures, because %d later ones are in use",
+             stores[0].url(), kWrittenStoresMax);
+  stores.DeleteSubrange(0, 1);
+}
+
+void ForgetWrittenStore(const std::string& url, v1::WrittenStores& list) {
+  const auto known = FindWrittenStore(url, list);
+  if (known != list.mutable_stores()->end())
+    list.mutable_stores()->erase(known);
+}
+
+}  // namespace paramo

@@ -1,0 +1,26 @@
+// The list of the stores that get the cluster's erasures. It is a part of the
+// entry of SnapshotOutcomes.
+#pragma once
+
+#include <set>
+#include <string>
+
+namespace paramo {
+namespace v1 {
+class StoredSnapshots;
+class WrittenStores;
+}  // namespace v1
+
+// Returns the list. If `outcomes` has none, it starts one with the stores that
+// release 0.11.0 remembered.
+v1::WrittenStores& GetWrittenStores(v1::StoredSnapshots& outcomes);
+
+// Notes that tables with these erasure logs are about to be written to `url`.
+// Without `logs`, it adds a store whose tables are unknown, unless it is
+// listed.
+void NoteWrittenStore(const std::string& url, const std::set<std::string>& logs,
+                      v1::WrittenStores& list);
+
+void ForgetWrittenStore(const std::string& url, v1::WrittenStores& list);
+
+}  // namespace paramo
