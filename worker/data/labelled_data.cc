@@ -113,11 +113,11 @@ class WholeData {
     }
     loader.FinishPhase();
     PARAMO_RETURN_IF_ERROR(CountBadRows());
-    const double chance = EstimateChance(rows.front().labelled, format_);
+    const DistinctHashes sample = rows.front().labelled;
     split_ = RowSplit(format_, blocks_, train_blocks, std::move(rows));
     PARAMO_RETURN_IF_ERROR(split_.refusal());
     return tests.empty() ? absl::OkStatus()
-                         : FindTrainedTestRows(train_blocks, chance);
+                         : FindTrainedTestRows(train_blocks, sample);
   }
 
   absl::StatusOr<LabelledData> Divide() {
@@ -178,11 +178,14 @@ class WholeData {
     return absl::OkStatus();
   }
 
-  absl::Status FindTrainedTestRows(size_t train_blocks, double chance) {
+  absl::Status FindTrainedTestRows(size_t train_blocks,
+                                   const DistinctHashes& sample) {
     for (size_t b = 0; b < train_blocks; ++b) first_test_row_ += split_.rows(b);
     PARAMO_ASSIGN_OR_RETURN(TestOverlap overlap,
                             CompareTestRows(identities_, first_test_row_));
-    is_trained_ = ChooseTrainedTestRows(std::move(overlap), chance, format_);
+    PARAMO_ASSIGN_OR_RETURN(
+        is_trained_,
+        ChooseTrainedTestRows(std::move(overlap), sample, format_));
     return absl::OkStatus();
   }
 

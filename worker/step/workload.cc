@@ -104,8 +104,8 @@ absl::Status AddClassifier(LabelledData data, Workload& work) {
   if (job.release.is_set() && !job.test_file.empty() &&
       data.held_out->examples() == 0) {
     return absl::InvalidArgumentError(
-        "all rows of data.test_file are also in the training data, so the gate "
-        "could not judge this day; name a test file with other rows");
+        "no row of data.test_file is known to be untrained, so the gate could "
+        "not judge this day; name a test file with other rows");
   }
   work.train = std::move(data.train);
   work.test = std::move(data.held_out);

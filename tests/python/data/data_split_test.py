@@ -70,6 +70,13 @@ def test_copies_of_a_row_with_an_id_are_on_one_side():
     assert re.search(r"about 6\d % of the rows repeat another row", log)
 
 
+def test_copies_of_a_row_without_an_id_are_on_one_side():
+    train_on(FRAME, COLUMNS)
+    trained = trained_keys()
+    train_on(pd.concat([FRAME, FRAME[::-1], FRAME]), COLUMNS)
+    assert trained_keys() == trained
+
+
 def test_rows_without_their_id_are_not_held_out():
     train_on(FRAME, WITH_ID)
     log = train_on(FRAME.drop(columns="event"), WITH_ID, LOAD)
@@ -86,7 +93,6 @@ def test_an_id_that_rows_share_holds_out_no_whole_category():
 
 def test_changes_that_move_rows_without_an_id_give_warnings():
     assert "no ids in column `evnt`" in train_on(FRAME, {"id": "evnt"})
-    assert "if they are copies" in train_on(pd.concat([FRAME] * 2), COLUMNS)
     train_on(FRAME, COLUMNS)
     log = train_on(FRAME.drop(columns="ad"), COLUMNS, LOAD)
     assert re.search("column `ad`.* held-out figures are inflated", log)

@@ -59,7 +59,8 @@ def uses(file):
     rest = np.load(file)["history"][16:].view(np.uint64)
     for _ in "files", "sample":
         rest = rest[1 + int(rest[0]) :]
-    return {key: count for key, count, _ in rest[1:].view("u8,f4,f4").tolist()}
+    keys = rest[1 : 1 + 2 * int(rest[0])].view("u8,f4,f4")
+    return {key: count for key, count, _ in keys.tolist()}
 
 
 def delete_fan_from_file():

@@ -12,43 +12,14 @@
 namespace paramo {
 namespace {
 
-constexpr char kTrainedTestAdvice[] =
-    "give data.test_file only rows that the model has not trained on";
-
 // Whether the data has the rows of `summary`, though perhaps in other files.
 bool HasRowsOf(const TrainingSummary& summary, const DistinctHashes& data) {
   return CompareSamples({summary.sample}, data).share() > 0.99;
 }
 
-// The summary has only a sample of the earlier rows, so the evaluation cannot
-// leave them out. Without ids, equal rows may be those of a timetable.
-absl::Status CheckEarlierTestRows(const ExampleFormat& format,
-                                  const RunFiles& run,
-                                  const DistinctHashes& test) {
-  // Rows that this run trains too are left to ChooseTrainedTestRows.
-  if (format.earlier == nullptr ||
-      CompareSamples(test, run.sample)
-          .Exceeds(EstimateChance(run.sample, format))) {
-    return absl::OkStatus();
-  }
-  const RowOverlap overlap =
-      CompareSamples(test, {format.earlier->summary.sample});
-  if (!overlap.Exceeds(EstimateEarlierChance(run.sample, format))) {
-    return absl::OkStatus();
-  }
-  if (format.split_id.empty() || format.has_first_layout) {
-    WarnOfOverlap(overlap, "the data of earlier runs");
-    return absl::OkStatus();
-  }
-  return absl::InvalidArgumentError(absl::StrCat(
-      overlap.found, " of ", overlap.compared,
-      " compared test rows are in the data of earlier runs, with the same id; ",
-      kTrainedTestAdvice));
-}
-
-// Warns if more of the training `rows` are old than the known files hold.
-void CheckRewrittenFiles(const ExampleFormat& format, const RunFiles& run,
-                         absl::Span<const BlockRows> rows) {
+// Whether more of the training `rows` are old than the known files hold.
+bool HasRewrittenFiles(const ExampleFormat& format, const RunFiles& run,
+                       absl::Span<const BlockRows> rows) {
   double all = 0;
   double known = 0;
   for (size_t block = 0; block < rows.size(); ++block) {
@@ -57,18 +28,11 @@ void CheckRewrittenFiles(const ExampleFormat& format, const RunFiles& run,
   }
   const RowOverlap old =
       CompareSamples(run.sample, {format.earlier->summary.sample});
-  if (all > 0 &&
-      old.Exceeds(known / all + EstimateEarlierChance(run.sample, format))) {
-    LogWarning(
-        "new or rewritten files repeat rows of earlier runs; these rows count "
-        "again, which weakens model.l2. Keep each day in files of its own, or "
-        "train on all of the data");
-  }
+  return all > 0 &&
+         old.Exceeds(known / all + EstimateEarlierChance(run.sample, format));
 }
 
-void AddEarlierRuns(const ExampleFormat& format,
-                    absl::Span<const BlockRows> rows, bool distinct,
-                    RunFiles& run) {
+void AddEarlierRuns(const ExampleFormat& format, bool distinct, RunFiles& run) {
   const TrainingSummary& summary = format.earlier->summary;
   // A stored model of reading version 1 may have no summary.
   const bool unknown = summary.files.empty() && format.reading_version == 1;
@@ -88,9 +52,12 @@ void AddEarlierRuns(const ExampleFormat& format,
         "once on all of the data");
     return;
   }
-  if (format.count_keys) {
-    run.mode = RunFiles::Mode::kIncrement;
-    CheckRewrittenFiles(format, run, rows);
+  if (format.count_keys) run.mode = RunFiles::Mode::kIncrement;
+  if (format.count_keys && run.has_rewritten_files) {
+    LogWarning(
+        "new or rewritten files repeat rows of earlier runs; these rows count "
+        "again, which weakens model.l2. Keep each day in files of its own, or "
+        "train on all of the data");
   }
   std::vector<uint64_t> all;
   std::ranges::set_union(run.files, summary.files, std::back_inserter(all));
@@ -109,7 +76,6 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
                        absl::Span<const BlockRows> rows, bool distinct) {
   RunFiles run;
   std::map<uint64_t, std::string> training;
-  DistinctHashes test;
   for (size_t first = 0, end = 0; first < blocks.size(); first = end) {
     uint64_t file = 0;
     do {
@@ -120,6 +86,7 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
         format.earlier != nullptr &&
         std::ranges::binary_search(format.earlier->summary.files, file);
     run.repeated.resize(end, repeated);
+    run.fingerprints.resize(end, file);
     const std::string& path = blocks[first].path;
     // Even a Parquet file without rows has a footer.
     if (file == 0 && blocks[first].file_bytes == 0 &&
@@ -148,14 +115,13 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
       run.refusal.Update(absl::InvalidArgumentError(
           absl::StrCat("an earlier run trained on the test file ", path, "; ",
                        kTrainedTestAdvice)));
-    } else {
-      for (size_t b = first; b < end; ++b) test.Merge(rows[b].labelled);
     }
   }
-  run.refusal.Update(CheckEarlierTestRows(format, run, test));
   for (const auto& [file, path] : training) run.files.push_back(file);
   if (format.earlier != nullptr) {
-    AddEarlierRuns(format, rows.first(train_blocks), distinct, run);
+    run.has_rewritten_files =
+        HasRewrittenFiles(format, run, rows.first(train_blocks));
+    AddEarlierRuns(format, distinct, run);
   }
   return run;
 }

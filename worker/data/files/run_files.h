@@ -9,6 +9,7 @@
 #include "absl/types/span.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/split/row_hashes.h"
+#include "worker/data/split/training_summary.h"
 
 namespace paramo {
 
@@ -21,9 +22,15 @@ struct RunFiles {
   };
   Mode mode = Mode::kWhole;
   std::vector<bool> repeated;  // by block: an earlier run trained on its file
+  // By block: the fingerprint of its file.
+  std::vector<uint64_t> fingerprints;
+  // Whether other files than the repeated ones have rows of earlier runs, as
+  // far as the summary's sample shows.
+  bool has_rewritten_files = false;
   // For the TrainingSummary after this run.
   std::vector<uint64_t> files;
   DistinctHashes sample;
+  std::vector<TrainingSummary::Order> orders;  // set by RowSplit
   absl::Status refusal;  // why the run must not train on these files
 };
 

@@ -132,8 +132,8 @@ absl::StatusOr<LabelledData> SharedData::Survey(
                           exchange.gather(SurveyTopic::kSummary, summarize));
   PARAMO_RETURN_IF_ERROR(FetchProfiles(exchange));
   PARAMO_ASSIGN_OR_RETURN(TestOverlap overlap, matches.FetchOverlap());
-  is_trained_ = ChooseTrainedTestRows(std::move(overlap),
-                                      EstimateChance(sample, format_), format_);
+  PARAMO_ASSIGN_OR_RETURN(
+      is_trained_, ChooseTrainedTestRows(std::move(overlap), sample, format_));
   get_ = exchange.get;
   return MergeSummaries(records);
 }

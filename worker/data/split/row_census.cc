@@ -48,9 +48,22 @@ SplitRule RowCensus::ChooseRule() const {
       ids_ >= kMostly * labelled_ && held_out_by_id_ <= held_out_max) {
     return SplitRule::kId;
   }
-  return distinct_ >= kMostly * rows_ && held_out_by_values_ <= held_out_max
+  const bool suits_hash = distinct_ >= kMostly * rows_ || MayHaveCopies();
+  return suits_hash && held_out_by_values_ <= held_out_max
              ? SplitRule::kValues
              : SplitRule::kPlaceInFile;
+}
+
+bool RowCensus::AreRowsDistinct() const {
+  const SplitRule rule = ChooseRule();
+  return rule == SplitRule::kId ||
+         (rule == SplitRule::kValues && distinct_ >= kMostly * rows_);
+}
+
+// Rows occur a few times each, and always with the same label.
+bool RowCensus::MayHaveCopies() const {
+  return labelled_ < kEstimateRatio * distinct_ &&
+         rows_ < kCopiesMax * labelled_;
 }
 
 void RowCensus::LogWarnings(const ExampleFormat& format, SplitRule rule) const {
@@ -66,21 +79,11 @@ void RowCensus::LogWarnings(const ExampleFormat& format, SplitRule rule) const {
         "rows with ids, held-out figures are inflated. Check data.id",
         Quoted(format.split_id));
   }
-  if (rows_ < kEstimateRatio * labelled_) return;
-  const double percent = 100 * (1 - labelled_ / rows_);
-  if (rule == SplitRule::kId) {
+  if (rule == SplitRule::kId && rows_ >= kEstimateRatio * labelled_) {
     LogWarning(
         "about %.0f %% of the rows repeat another row, with its id and label, "
         "and are trained again",
-        percent);
-  } else if (rule == SplitRule::kPlaceInFile &&
-             labelled_ < kEstimateRatio * distinct_ &&
-             rows_ < kCopiesMax * labelled_) {
-    LogWarning(
-        "about %.0f %% of the rows repeat another row, with its label; if they "
-        "are copies, held-out figures are inflated. Remove the copies, or "
-        "start the model with data.id",
-        percent);
+        100 * (1 - labelled_ / rows_));
   }
 }
 

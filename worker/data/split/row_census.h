@@ -17,10 +17,15 @@ class RowCensus {
   // Returns the rule for a model that starts with this data.
   SplitRule ChooseRule() const;
 
+  // Whether most rows have an id or features of their own.
+  bool AreRowsDistinct() const;
+
   // Warns of missing ids and of copied rows. `rule` is the one in use.
   void LogWarnings(const ExampleFormat& format, SplitRule rule) const;
 
  private:
+  bool MayHaveCopies() const;
+
   uint64_t rows_ = 0;
   uint64_t with_id_ = 0;
   uint64_t held_out_by_values_ = 0;

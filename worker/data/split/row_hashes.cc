@@ -82,9 +82,14 @@ RowHash RowHasher::Hash(const Example& example) const {
     const uint64_t value = std::bit_cast<uint32_t>(feature.value + 0.0f);
     hash += Mix64(feature.key + (value << 32));
   }
-  return {hash,
-          Mix64(hash + HashBytes64(example.label.data(), example.label.size())),
-          id, !IsMissingValue(example.id), example.weight > 0};
+  const uint64_t label =
+      HashBytes64(example.label.data(), example.label.size());
+  return {.values = hash,
+          .labelled = HashWithLabel(hash, label),
+          .label = label,
+          .id = id,
+          .has_id = !IsMissingValue(example.id),
+          .weighted = example.weight > 0};
 }
 
 }  // namespace paramo

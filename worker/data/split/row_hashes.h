@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <vector>
 
+#include "common/base/random.h"
 #include "common/features/example.h"
 
 namespace paramo {
@@ -23,10 +24,16 @@ struct DistinctHashes {
 struct RowHash {
   uint64_t values = 0;    // of the id and the features
   uint64_t labelled = 0;  // of these and the label
+  uint64_t label = 0;
   uint64_t id = 0;
   bool has_id = false;
   bool weighted = false;  // the weight is above 0
 };
+
+// Returns RowHash::labelled from RowHash::values and RowHash::label.
+constexpr uint64_t HashWithLabel(uint64_t values, uint64_t label) {
+  return Mix64(values + label);
+}
 
 // What the split needs to know of one block.
 struct BlockRows {

@@ -4,7 +4,6 @@
 #include <cmath>
 #include <vector>
 
-#include "common/base/log.h"
 #include "worker/data/split/training_summary.h"
 
 namespace paramo {
@@ -66,13 +65,6 @@ double EstimateEarlierChance(const DistinctHashes& rows,
       std::max(1.0, earlier.Estimate() / (rows.Estimate() + 1));
   return std::max(EstimateFromSample(rows.smallest, format) * times_larger,
                   EstimateFromSummary(format));
-}
-
-void WarnOfOverlap(const RowOverlap& overlap, const char* source) {
-  LogWarning(
-      "%.0f of %.0f compared test rows are also in %s, which inflates the "
-      "held-out figures",
-      overlap.found, overlap.compared, source);
 }
 
 }  // namespace paramo

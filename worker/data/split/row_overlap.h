@@ -6,6 +6,10 @@
 
 namespace paramo {
 
+// Follows the refusal of test rows that an earlier run has trained.
+inline constexpr char kTrainedTestAdvice[] =
+    "give data.test_file only rows that the model has not trained on";
+
 struct RowOverlap {
   // Whether the share is significantly above `expected`.
   bool Exceeds(double expected) const;
@@ -26,8 +30,5 @@ double EstimateChance(const DistinctHashes& rows, const ExampleFormat& format);
 // earlier run. Requires format.earlier.
 double EstimateEarlierChance(const DistinctHashes& rows,
                              const ExampleFormat& format);
-
-// `source` names the data that has the test rows.
-void WarnOfOverlap(const RowOverlap& overlap, const char* source);
 
 }  // namespace paramo

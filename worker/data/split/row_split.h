@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "absl/status/status.h"
@@ -22,7 +23,8 @@ class RowSplit {
   RowSplit(const ExampleFormat& format, absl::Span<const DataBlock> blocks,
            size_t train_blocks, std::vector<BlockRows> rows);
 
-  // Under RunFiles::Mode::kIncrement, a row may be neither.
+  // A row may be neither: under RunFiles::Mode::kIncrement, and if it is set
+  // aside now although an earlier run may have trained it.
   bool IsTraining(size_t block, uint64_t place) const;
   bool HoldsOut(size_t block, uint64_t place) const;
   uint64_t CountTraining(size_t block) const;
@@ -31,16 +33,26 @@ class RowSplit {
   const RunFiles& files() const { return files_; }
   // INVALID_ARGUMENT if the run must not train on this data.
   const absl::Status& refusal() const { return refusal_; }
-  SplitRule rule() const { return rule_; }
+  // The rule for the model to record. It is kUndecided once any run of the
+  // model has trained the rows that a rule would hold out.
+  SplitRule rule() const { return is_mixed_ ? SplitRule::kUndecided : rule_; }
 
  private:
+  bool IsSetAside(size_t block, uint64_t place) const;
   bool HasTrainingRows() const;
+  // Sets files_.orders, and excludes the files whose order has changed.
+  void CompareOrders(const ExampleFormat& format,
+                     std::span<const DataBlock> blocks);
+  // Excludes the files in which earlier runs may have set other rows aside.
+  void ExcludeOtherSplits(const ExampleFormat& format);
   void LogWarnings(const ExampleFormat& format) const;
 
   SplitRule rule_ = SplitRule::kOrder;
+  bool is_mixed_ = false;  // earlier runs have followed no common rule
   size_t train_blocks_ = 0;
   std::vector<BlockRows> rows_;
   std::vector<uint64_t> numbers_;  // of each block's first row
+  std::vector<bool> is_excluded_;  // by block: it supplies no held-out rows
   RunFiles files_;
   absl::Status refusal_;
 };

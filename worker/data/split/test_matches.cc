@@ -1,13 +1,16 @@
 #include "worker/data/split/test_matches.h"
 
 #include <algorithm>
+#include <optional>
 #include <utility>
 
 #include "absl/container/flat_hash_map.h"
 #include "absl/container/flat_hash_set.h"
+#include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/data/phase_progress.h"
+#include "worker/data/split/training_summary.h"
 
 namespace paramo {
 namespace {
@@ -27,13 +30,50 @@ constexpr unsigned kCopyMark = 2;
 
 unsigned ShiftOfMark(size_t row) { return row % kRowsPerByte * 2; }
 
+// Whether the equal rows are trained rows, and not other events that look like
+// them. No chance means that ids tell all rows apart. `equal_share` also counts
+// the rows with another label.
+bool AreTrainedRows(const RowOverlap& copies, double equal_share,
+                    double chance) {
+  if (chance == 0) return equal_share > 0;
+  return copies.Exceeds(chance) &&
+         copies.share() >= kSameLabelShareMin * equal_share;
+}
+
+// Returns whether earlier runs have trained test rows that this run does not.
+// The summary has only a sample of their rows, so it cannot tell which.
+absl::StatusOr<bool> HasEarlierTestRows(const TestOverlap& overlap,
+                                        const DistinctHashes& training,
+                                        const ExampleFormat& format) {
+  if (format.earlier == nullptr) return false;
+  const DistinctHashes earlier = {format.earlier->summary.sample};
+  const RowOverlap copies = CompareSamples(overlap.rest, earlier);
+  const double equal_share =
+      copies.share() + CompareSamples(overlap.relabelled, earlier).share();
+  if (!AreTrainedRows(copies, equal_share,
+                      EstimateEarlierChance(training, format))) {
+    return false;
+  }
+  if (!format.split_id.empty()) {
+    return absl::InvalidArgumentError(absl::StrCat(
+        "test rows are in the data of earlier runs, with the same id; ",
+        kTrainedTestAdvice));
+  }
+  LogWarning(
+      "%.0f of %.0f compared test rows are in the data of earlier runs, so no "
+      "test row is evaluated; %s. If the rows only look alike, start the model "
+      "with data.id",
+      copies.found, copies.compared, kTrainedTestAdvice);
+  return true;
+}
+
 }  // namespace
 
 RowIdentities::RowIdentities(const std::string& cache_dir)
     : bytes_(cache_dir, kIdentityBytesInMemory) {}
 
 absl::Status RowIdentities::Append(const RowHash& row) {
-  const RowIdentity identity = {row.values, row.labelled};
+  const RowIdentity identity = {row.values, row.label};
   return bytes_.Append(&identity, sizeof(identity));
 }
 
@@ -56,7 +96,7 @@ absl::Status TestMatches::Compare(const RowIdentities& training,
   absl::flat_hash_set<uint64_t> unmatched;
   unmatched.reserve(2 * test_.size());
   for (const RowIdentity& row : test_) {
-    unmatched.insert({row.values, row.labelled});
+    unmatched.insert({row.values, row.labelled()});
   }
   PhaseProgress progress("comparing the test data");
   uint64_t all = 0;
@@ -69,7 +109,7 @@ absl::Status TestMatches::Compare(const RowIdentities& training,
       PARAMO_ASSIGN_OR_RETURN(const auto rows, training.Read(part));
       for (const RowIdentity& row : rows) {
         unmatched.erase(row.values);
-        unmatched.erase(row.labelled);
+        unmatched.erase(row.labelled());
       }
       done += part.count;
       PARAMO_RETURN_IF_ERROR(progress.Advance(done, 1.0 * done / all));
@@ -79,7 +119,7 @@ absl::Status TestMatches::Compare(const RowIdentities& training,
   for (size_t i = 0; i < test_.size(); ++i) {
     const unsigned mark =
         (unmatched.contains(test_[i].values) ? 0 : kEqualMark) |
-        (unmatched.contains(test_[i].labelled) ? 0 : kCopyMark);
+        (unmatched.contains(test_[i].labelled()) ? 0 : kCopyMark);
     marks_[i / kRowsPerByte] |= static_cast<char>(mark << ShiftOfMark(i));
   }
   return absl::OkStatus();
@@ -95,11 +135,22 @@ absl::Status TestMatches::Merge(absl::string_view marks) {
 
 void TestMatches::AppendTo(TestOverlap& overlap) const {
   absl::flat_hash_map<uint64_t, int> counts;
+  std::optional<uint64_t> other_label;  // the latest one unlike the row's own
   for (size_t i = 0; i < test_.size(); ++i) {
+    const RowIdentity& row = test_[i];
+    if (i > 0 && test_[i - 1].label != row.label) {
+      other_label = test_[i - 1].label;
+    }
     const unsigned mark =
         static_cast<uint8_t>(marks_[i / kRowsPerByte]) >> ShiftOfMark(i);
     overlap.is_equal.push_back((mark & kEqualMark) != 0);
-    if (++counts[test_[i].labelled] > 2) continue;
+    if ((mark & kEqualMark) == 0) {
+      overlap.rest.Add(row.labelled());
+      if (other_label) {
+        overlap.relabelled.Add(HashWithLabel(row.values, *other_label));
+      }
+    }
+    if (++counts[row.labelled()] > 2) continue;
     ++overlap.copies.compared;
     overlap.copies.found += (mark & kCopyMark) != 0;
     overlap.equal += (mark & kEqualMark) != 0;
@@ -119,23 +170,34 @@ absl::StatusOr<TestOverlap> CompareTestRows(const RowIdentities& rows,
   return overlap;
 }
 
-std::vector<bool> ChooseTrainedTestRows(TestOverlap overlap, double chance,
-                                        const ExampleFormat& format) {
+absl::StatusOr<std::vector<bool>> ChooseTrainedTestRows(
+    TestOverlap overlap, const DistinctHashes& training,
+    const ExampleFormat& format) {
   const RowOverlap& copies = overlap.copies;
-  const bool has_same_labels =
-      copies.found >= kSameLabelShareMin * overlap.equal;
-  if (copies.found == 0) return {};
-  if (!copies.Exceeds(chance)) {
-    LogInfo(
-        "%.0f of %.0f compared test rows equal a training row, which chance "
-        "can explain",
-        copies.found, copies.compared);
-    return {};
+  if (copies.compared == 0) return std::vector<bool>();
+  const double chance = EstimateChance(training, format);
+  const bool has_trained =
+      AreTrainedRows(copies, overlap.equal / copies.compared, chance);
+  if (format.has_first_layout) {  // such a job ends as it began
+    if (has_trained) {
+      LogWarning("test rows are trained, which inflates the held-out figures");
+    }
+    return std::vector<bool>();
   }
-  if (format.has_first_layout ||
-      (format.split_id.empty() && !has_same_labels)) {
-    WarnOfOverlap(copies, "the training data");
-    return {};
+  // If this run shows that events recur, they do so in earlier runs as well.
+  if (has_trained || !copies.Exceeds(chance)) {
+    PARAMO_ASSIGN_OR_RETURN(const bool has_earlier,
+                            HasEarlierTestRows(overlap, training, format));
+    if (has_earlier) return std::vector<bool>(overlap.is_equal.size(), true);
+  }
+  if (!has_trained) {
+    if (copies.found > 0) {
+      LogInfo(
+          "%.0f of %.0f compared test rows equal a training row, which chance "
+          "can explain; only data.id tells such rows from copies",
+          copies.found, copies.compared);
+    }
+    return std::vector<bool>();
   }
   // Leaving out only the copies would keep the rows with the opposite label.
   LogWarning(

@@ -1,5 +1,5 @@
-// Compares the rows of a test file with all training rows of a run, so that the
-// evaluation can leave out the trained ones.
+// Compares the rows of a test file with all training rows of a run, and with a
+// sample of earlier runs, so that the evaluation can leave out trained rows.
 #pragma once
 
 #include <cstdint>
@@ -17,8 +17,10 @@ namespace paramo {
 
 // Two hashes of a RowHash.
 struct RowIdentity {
+  uint64_t labelled() const { return HashWithLabel(values, label); }
+
   uint64_t values = 0;
-  uint64_t labelled = 0;
+  uint64_t label = 0;
 };
 
 struct RowRange {
@@ -46,6 +48,9 @@ struct TestOverlap {
   RowOverlap copies;           // equal in their id, features and label
   double equal = 0;            // whatever their label is
   std::vector<bool> is_equal;  // by test row
+  // The test rows that equal no training row, and the same with other labels.
+  DistinctHashes rest;
+  DistinctHashes relabelled;
 };
 
 // Marks the test rows that equal a training row.
@@ -76,9 +81,11 @@ absl::StatusOr<TestOverlap> CompareTestRows(const RowIdentities& rows,
                                             uint64_t training_rows);
 
 // Returns a flag for each test row that the evaluation must leave out, or no
-// flags if rows may be equal by chance. `chance` is from EstimateChance. Logs
-// the result.
-std::vector<bool> ChooseTrainedTestRows(TestOverlap overlap, double chance,
-                                        const ExampleFormat& format);
+// flags if all rows stay. `training` is a sample of the run's labelled rows.
+// Logs the result.
+// Errors: INVALID_ARGUMENT if an earlier run has trained test rows with ids.
+absl::StatusOr<std::vector<bool>> ChooseTrainedTestRows(
+    TestOverlap overlap, const DistinctHashes& training,
+    const ExampleFormat& format);
 
 }  // namespace paramo

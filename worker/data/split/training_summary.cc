@@ -9,6 +9,7 @@ namespace paramo {
 
 static_assert(sizeof(TrainingSummary::Key) == 16);
 static_assert(sizeof(TrainingSummary::Totals) == 16);
+static_assert(sizeof(TrainingSummary::Order) == 16);
 
 TrainingSummary::Key TrainingSummary::Find(uint64_t key) const {
   const auto found = std::ranges::lower_bound(keys, key, {}, &Key::key);
@@ -20,10 +21,12 @@ std::string EncodeTrainingSummary(const TrainingSummary& summary) {
   record_bytes::Put(summary.totals, bytes);
   record_bytes::PutList(summary.files, bytes);
   record_bytes::PutList(summary.sample, bytes);
-  // A summary whose uses are in the tags ends before the list.
-  if (summary.totals.examples == 0 || !summary.keys.empty()) {
+  // A summary whose uses are in the tags may end before the list.
+  if (summary.totals.examples == 0 || !summary.keys.empty() ||
+      !summary.orders.empty()) {
     record_bytes::PutList(summary.keys, bytes);
   }
+  if (!summary.orders.empty()) record_bytes::PutList(summary.orders, bytes);
   return bytes;
 }
 
@@ -31,11 +34,13 @@ absl::StatusOr<TrainingSummary> DecodeTrainingSummary(absl::string_view bytes) {
   TrainingSummary summary;
   if (bytes.empty()) return summary;
   TrainingSummary::Totals& totals = summary.totals;
-  const bool complete = record_bytes::Take(bytes, totals) &&
-                        record_bytes::TakeList(bytes, summary.files) &&
-                        record_bytes::TakeList(bytes, summary.sample) &&
-                        ((bytes.empty() && totals.examples > 0) ||
-                         record_bytes::TakeList(bytes, summary.keys));
+  const bool complete =
+      record_bytes::Take(bytes, totals) &&
+      record_bytes::TakeList(bytes, summary.files) &&
+      record_bytes::TakeList(bytes, summary.sample) &&
+      ((bytes.empty() && totals.examples > 0) ||
+       record_bytes::TakeList(bytes, summary.keys)) &&
+      (bytes.empty() || record_bytes::TakeList(bytes, summary.orders));
   const auto valid = [](const TrainingSummary::Key& key) {
     return key.uses >= 0 && std::isfinite(key.uses + key.weight);
   };

@@ -23,6 +23,11 @@ struct TrainingSummary {
     float curvature = 0;  // see Evaluation
     float bias = 0;       // at the end of the last run
   };
+  // The order of a file's rows, which SplitRule::kPlaceInFile depends on.
+  struct Order {
+    uint64_t file = 0;
+    uint64_t hash = 0;  // 0 if the file has come in several orders
+  };
 
   // Returns zeros for an unknown key.
   Key Find(uint64_t key) const;
@@ -33,6 +38,7 @@ struct TrainingSummary {
   Totals totals;
   // Ascending. A cluster stores the uses as the tags of its rows instead.
   std::vector<Key> keys;
+  std::vector<Order> orders = {};  // ascending by file
 };
 
 struct EarlierTraining {

@@ -43,7 +43,8 @@ void ForgetListedKeys(ExampleFormat& format) {
   if (format.earlier == nullptr) return;
   const auto& [labels, summary] = *format.earlier;
   format.earlier = std::make_shared<EarlierTraining>(EarlierTraining{
-      labels, {summary.files, summary.sample, summary.totals, {}}});
+      labels,
+      {summary.files, summary.sample, summary.totals, {}, summary.orders}});
 }
 
 }  // namespace
