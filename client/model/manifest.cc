@@ -30,6 +30,18 @@ std::optional<uint64_t> StepOf(const Json& json) {
   return json.get<uint64_t>();
 }
 
+std::optional<versions::TrainingLoss> TrainingLossOf(const Json& json) {
+  const Json& first = Member(json, "first");
+  const Json& last = Member(json, "last");
+  const Json& steps = Member(json, "steps");
+  if (!first.is_number() || !last.is_number() || !steps.is_number()) {
+    return std::nullopt;
+  }
+  return versions::TrainingLoss{.first = first.get<double>(),
+                                .last = last.get<double>(),
+                                .steps = steps.get<double>()};
+}
+
 absl::StatusOr<ModelEntry> ParseEntry(const std::string& name,
                                       const Json& json) {
   const auto malformed = [&](const char* problem) {
@@ -129,7 +141,8 @@ RunRecord ParseRunRecord(const std::string& text) {
           .day = id_of("day"),
           .error = TextOf(Member(run, "error")),
           .anew = TextOf(Member(run, "anew")),
-          .is_partial = Member(run, "partial") == true};
+          .is_partial = Member(run, "partial") == true,
+          .loss = TrainingLossOf(Member(run, "loss"))};
 }
 
 std::string WithRunError(const std::string& run, const std::string& error) {

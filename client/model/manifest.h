@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
+#include "common/versions/gate_facts.h"
 #include "paramo/model.h"
 
 namespace paramo::model {
@@ -46,6 +47,7 @@ struct RunRecord {
   std::string anew;
   // The model was loaded from a version of a job that had not finished.
   bool is_partial = false;
+  std::optional<versions::TrainingLoss> loss;  // of a PyTorch run
 };
 RunRecord ParseRunRecord(const std::string& text);
 // Returns the record "run" of a run that has failed with `error`.

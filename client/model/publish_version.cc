@@ -2,7 +2,6 @@
 // holds the whole model at one step, with finite values, and adds it to the
 // registry.
 #include <algorithm>
-#include <cmath>
 #include <ranges>
 #include <utility>
 
@@ -327,11 +326,7 @@ class PublishAttempt {
           ValueOfRecord(saved, versions::kGateRecord));
     }
     facts.is_unfinished = !options_.continuous && HasUnfinishedRun(saved);
-    if (const auto& loss = options_.loss;
-        loss && std::isfinite(loss->first) && std::isfinite(loss->last)) {
-      facts.training_loss = {loss->first, loss->last,
-                             static_cast<double>(loss->steps)};
-    }
+    facts.training_loss = ParseRunRecord(ValueOfRecord(saved, "run")).loss;
   }
 
   void WarnOfOldBuffers(const ModelInfo& model) {

@@ -109,7 +109,6 @@ VersionInfo PublishNamedModel(ClusterHandle& handle, const std::string& name,
                               std::optional<uint32_t> keep, bool make_default,
                               const std::vector<std::string>& allow_non_finite,
                               bool force, bool continuous,
-                              std::optional<ReportedLoss> loss,
                               const pybind11::object& before_cut) {
   bool is_cut = before_cut.is_none();
   const auto go_on = [&](const SnapshotProgress& now) {
@@ -132,8 +131,7 @@ VersionInfo PublishNamedModel(ClusterHandle& handle, const std::string& name,
                          .make_default = make_default,
                          .allow_non_finite = allow_non_finite,
                          .force = force,
-                         .continuous = continuous,
-                         .loss = loss});
+                         .continuous = continuous});
   });
 }
 
@@ -187,8 +185,6 @@ void BindVersions(pybind11::module_& module) {
       });
   pybind11::class_<AliasOptions>(module, "AliasOptions")
       .def(pybind11::init<std::string, std::string, bool, bool, uint64_t>());
-  pybind11::class_<ReportedLoss>(module, "ReportedLoss")
-      .def(pybind11::init<double, double, uint64_t>());
   pybind11::class_<ModelVersions>(module, "ModelVersions")
       .def(pybind11::init<std::string, std::string>())
       .def("all", AwaitedMethod(&ModelVersions::List))

@@ -140,13 +140,6 @@ class ModelVersions {
 Result<ModelVersions> FindModelVersions(Cluster& cluster,
                                         const std::string& model);
 
-// The losses of a training loop's steps, by which the gate judges its version.
-struct ReportedLoss {
-  double first = 0;  // the highest of the first steps; 0 if unknown
-  double last = 0;   // the median of the last steps
-  uint64_t steps = 0;
-};
-
 struct PublishOptions {
   std::string store = {};  // empty means that of FindModelVersions
   std::map<std::string, double> metrics = {};  // finite; at most 256
@@ -165,7 +158,6 @@ struct PublishOptions {
   // The run is not meant to end first, so the gate does not refuse the version
   // as that of an unfinished run.
   bool continuous = false;
-  std::optional<ReportedLoss> loss = {};  // finite
 };
 
 // Makes the next version from one consistent cut, while training continues.

@@ -185,11 +185,7 @@ class Versions:
 
 
 class PublishRequest:
-    """The arguments of one publish, checked and copied.
-
-    Attributes:
-        loss: of a training loop, as ReportedLoss in paramo/versions.h.
-    """
+    """The arguments of one publish, checked and copied."""
 
     def __init__(
         self,
@@ -210,7 +206,6 @@ class PublishRequest:
         self.store = "" if store is None else _url(store)
         self.allow_non_finite = [_text("a tensor's name", x) for x in names]
         self._consent = bool(force), bool(continuous)
-        self.loss: tuple[float, float, int] | None = None
         self._metrics = {
             _text("a metric's name", name): _number(name, value)
             for name, value in (metrics or {}).items()
@@ -244,11 +239,9 @@ class PublishRequest:
         It cancels the publish by returning False.
         """
         options = self._metrics, *self._arguments, self.allow_non_finite
-        loss = core.ReportedLoss(*self.loss) if self.loss else None
-        for_gate = *self._consent, loss
         return version_of(
             core.publish_model(
-                cluster, model, self.store, *options, *for_gate, before_cut
+                cluster, model, self.store, *options, *self._consent, before_cut
             )
         )
 

@@ -1,4 +1,6 @@
-"""A publish refuses a failed run, and a model that was lost."""
+"""A publish refuses a failed run and a lost model; the gate, a diverged run."""
+
+import math
 
 import pytest
 
@@ -98,6 +100,87 @@ def test_the_gate_refuses_a_run_whose_reported_loss_has_diverged(
         assert not versions.promote(publish_day(day, 0.1)).notice
     with pytest.raises(FailedPrecondition, match="raised the training loss"):
         versions.promote(publish_day("wed", 5))
+
+
+def report(cluster, name, losses, dense, then=None, **options):
+    """Takes a step for each of the losses, and calls `then` in the run."""
+    model = nn.Sequential(nn.Embedding(10, 4), nn.Linear(4, 1))
+    plain = torch.optim.SGD(model.parameters(), 0.01)
+    options = {"name": name, "dense": dense, "existing": "resume"} | options
+    with remote.distribute(model, plain, cluster, **options) as optimizer:
+        for loss in losses:
+            optimizer.zero_grad()
+            model(torch.tensor([3, 5])).sum().backward()
+            optimizer.step(loss=loss)
+        if then:
+            then(model, optimizer)
+
+
+def judge(cluster, name, store):
+    """Publishes from outside the run, and returns what the gate says."""
+    version = cluster.models.publish(name, store, continuous=True)
+    try:
+        alias = f"only-{version.number}"
+        return paramo.Versions(name, store).promote(version, alias=alias).notice
+    except FailedPrecondition as error:
+        return error.message
+
+
+SOUND = [1.0] * 20
+DIVERGED = SOUND + [9.0] * 5
+REFUSAL = "raised the training loss from 1 to 9"
+UNCHECKED = "could check nothing"
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
+def test_any_publisher_finds_the_loss_of_the_stored_weights(
+    cluster, name, tmp_path, dense
+):
+    def verdict_after(run, losses, **options):
+        report(cluster, name, losses, dense, run=run, **options)
+        return judge(cluster, name, tmp_path)
+
+    def load_first_weights(model, _):
+        first = nn.Sequential(nn.Embedding(10, 4), nn.Linear(4, 1))
+        model[1].load_state_dict(first[1].state_dict())
+
+    assert not verdict_after("sound", SOUND)
+    assert REFUSAL in verdict_after("diverged", DIVERGED)
+    cluster.models.resume(name, 1)
+    assert not judge(cluster, name, tmp_path)
+    cluster.models.resume(name, 2)
+    assert REFUSAL in judge(cluster, name, tmp_path)
+    assert UNCHECKED in verdict_after("silent", [None])
+    assert "training loss" in verdict_after("overflow", SOUND + [math.inf] * 3)
+    assert UNCHECKED in verdict_after("reset", [None], existing="reset")
+    assert UNCHECKED in verdict_after("load", DIVERGED, then=load_first_weights)
+
+
+@placements
+def test_a_restart_keeps_the_losses_of_its_run(cluster, name, tmp_path, dense):
+    def fail(*_):
+        raise KeyError("price")
+
+    with pytest.raises(KeyError):
+        report(cluster, name, DIVERGED, dense, fail, run="mon")
+    report(cluster, name, [9.0] * 2, dense, run="mon")
+    assert REFUSAL in judge(cluster, name, tmp_path)
+
+
+def test_the_loss_on_the_servers_does_not_wait_for_a_save(
+    cluster, name, tmp_path
+):
+    def expect_during(losses, text):
+        def publish(*_):
+            verdict = judge(cluster, name, tmp_path)
+            assert text in verdict if text else not verdict
+
+        report(cluster, name, losses, "servers", publish, checkpoint_steps=None)
+
+    expect_during([*SOUND, 1.0], "")
+    expect_during(DIVERGED + [1.0] * 5, "")
+    expect_during(DIVERGED, REFUSAL)
+    expect_during([9.0], UNCHECKED)
 
 
 def test_a_publish_from_outside_an_unfinished_run_needs_consent(

@@ -265,7 +265,8 @@ class Saves:
             if run.get("clock", 0) > clock:  # another member has saved since
                 raise Superseded
 
-        self._periodic.start(lambda: self._write(parts, clock, check=check))
+        losses = self._model.losses.fields()
+        self._periodic.start(lambda: self._write(parts, clock, check, losses))
         return copied
 
     def _write(
@@ -273,8 +274,11 @@ class Saves:
         parts: list[Any],
         clock: int,
         check: Check | None = None,
+        losses: dict[str, Any] | None = None,
         **run: Any,
     ) -> None:
+        """`losses` are those of `parts`, by default the present ones."""
+        run |= self._model.losses.fields() if losses is None else losses
         progress = Position(**parts[1]["progress"])
         records = {}
         fault_point("run.save.writing")

@@ -88,9 +88,12 @@ class DenseValues:
             copies |= {name: values.Copy(x, (0, 0)) for name, x in extra}
         stored = _merge(ranks.gather(sums if ranks.rank in chosen else {}))
         write = functools.partial(self._model.values.write, copies, True)
+        losses = self._model.losses.fields()
+        if ranks.rank != writers[0]:  # only one stage of a pipeline has a loss
+            losses = {key: x for key, x in losses.items() if x}
         for writer in writers:
-            done = step if writer == writers[-1] else None
-            ranks.run_on(writer, functools.partial(write, run={"step": done}))
+            run = {"step": step if writer == writers[-1] else None, **losses}
+            ranks.run_on(writer, functools.partial(write, run=run))
         if sums.items() <= stored.items():
             return None
         return Outcome(Peers.OUTVOTED, index, by_worker[index])

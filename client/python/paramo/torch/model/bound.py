@@ -15,8 +15,9 @@ from torch import Tensor, nn
 from paramo.cluster import Cluster
 from paramo.errors import ParamoError, SchemaMismatch
 from paramo.internal import Link
-from paramo.torch.messages import ADAPT, say
+from paramo.torch.messages import OTHER_TABLE, REPLACED, say
 from paramo.torch.model import values
+from paramo.torch.model.losses import ReportedLosses
 from paramo.torch.model.manifest import Entry, Manifest, retire
 from paramo.torch.model.parts import Parts, fits, shape_of
 from paramo.torch.model.publisher import Publisher
@@ -66,6 +67,7 @@ class BoundModel:
         self.values = values.Values(self.store)
         self.publisher = Publisher(self.store)
         self.writer = Writer()
+        self.losses = ReportedLosses()
         self.trained: set[Tensor] = set()
         self.foreign: frozenset[str] = frozenset()
         self.sharing = Sharing(cluster, self.name)
@@ -305,19 +307,18 @@ class BoundModel:
             )
             self.stored = self.store.manifest()
 
-    def name_parameter(self, error: ParamoError) -> None:
-        """Adds the program's name for the table that an error is about."""
-        words = {error.table, *re.findall(r"[\w.-]*\w", error.message)}
+    def explain(self, error: ParamoError) -> None:
+        """Gives an error about a table the program's name for that table, and
+        a remedy in the terms of `distribute`."""
         names = {x.table: name for name, x in self.entries.items() if x.table}
         names |= {rows.name: name for name, rows in self.parts.tables.items()}
-        for table in sorted(words & names.keys())[:1]:
-            if not error.message.startswith(names[table]):
-                error.message = f"{names[table]}: {error.message}"
-            if isinstance(error, SchemaMismatch):
-                error.message = error.message.partition("; open it as")[0]
-                error.hint = ADAPT
-                if names[table] not in self.parts.tables:
-                    error.hint += '. For another block=, pass block="auto"'
+        error.parameter = names.get(error.table, "")
+        if error.reason == "unknown_table":
+            error.hint = REPLACED
+        elif isinstance(error, SchemaMismatch) and error.table:
+            error.hint = OTHER_TABLE
+            if error.parameter not in self.parts.tables:
+                error.hint += '. For another block=, pass block="auto"'
 
     def _table_of(self, name: str, rows: Rows) -> str:
         if name in self._own_tables:

@@ -324,7 +324,6 @@ class RunOptimizer(torch.optim.Optimizer):
             force=force,
             continuous=True,
         )
-        request.loss = state.timing.losses.summarize()
         request.drop_non_finite_metrics()
         request.allow_non_finite += state.guard.masks()
         state.model.store.note_failure(None)  # this worker is still at work

@@ -24,6 +24,8 @@ from paramo.torch.run.state import RunState
 from paramo.torch.team import ProcessTeam, Team
 
 _WRITING = Action.START, Action.RESET
+_CONTINUING = Occasion.RESTART, Occasion.RELAUNCH, Occasion.CONTINUED
+_LOADED = {Source.EARLY, Source.PARTLY}
 _ATTACH = "close() can finish such a run, so evaluate with paramo.torch.attach"
 
 
@@ -55,6 +57,8 @@ class RunRecorder:
         self._resumed_options: dict[str, str] = {}
         self.left_unfinished: Cancelled | None = None
         self._publisher = model.publisher
+        self._losses = model.losses
+        self._losses.label = state.label
 
     @property
     def steps(self) -> int:
@@ -125,6 +129,11 @@ class RunRecorder:
         self._plan = plan
         if plan.keeps and not plan.renews and self._is_first:
             self._resumed_options = self._store.run().get("script", {})
+        if plan.keeps and self._is_first:
+            continues = plan.facts.occasion in _CONTINUING
+            self._losses.resume(self._store.run(), continues)
+            if _LOADED.intersection(plan.weights):
+                self._losses.note_load()
 
     def record(self) -> None:
         """Names this run in the model's records, once. The leader calls it."""
@@ -167,6 +176,10 @@ class RunRecorder:
         if not self._has_stepped:
             if model := self._state.model:  # it may have been wrapped since
                 foreign.check_model(model.module, model.dense)
+            has_trained = self.steps if self.label else self._first_step
+            if has_trained and not team().has_joined_late:  # peers set its rate
+                if self._state.decision.plan.facts.occasion in _CONTINUING:
+                    self.script.check_restart()
             if self._state.model and team().size > 1:
                 check_shareable(self._state.model.module)
             with self._store.records.reusing():

@@ -217,6 +217,8 @@ class Run(Generic[P]):
             outcome = self._stepper.take(step)
         loss = outcome.result if step.loss is None else step.loss
         state.timing.after_step(loss, step.counted)
+        if state.model:
+            state.model.losses.add(state.name, loss)
         if outcome.warning:
             warn(outcome.warning)
         if not self.pipeline.steps.is_late:
@@ -486,7 +488,7 @@ class Run(Generic[P]):
             yield
         except ParamoError as error:
             if self.state.model:
-                self.state.model.name_parameter(error)
+                self.state.model.explain(error)
             raise
 
 

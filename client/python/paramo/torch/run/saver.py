@@ -17,7 +17,7 @@ from paramo.torch.registry import registry
 from paramo.torch.run import interrupts
 from paramo.torch.run.label import Label
 from paramo.torch.run.placement import SavePlacement
-from paramo.torch.run.save_facts import Outcome, Purpose, SaveFacts
+from paramo.torch.run.save_facts import Change, Outcome, Purpose, SaveFacts
 from paramo.torch.run.save_plan import (
     REQUESTS,
     Content,
@@ -184,6 +184,9 @@ class Saver:
         is_awaited = plan.abstains and purpose is not Purpose.PUBLISH
         if plan.error and not is_awaited:
             raise plan.error
+        if plan.content is Content.MODULE and state.model:
+            if plan.facts.changes.kind is Change.LOAD:
+                state.model.losses.note_load()
         if plan.uploads:
             plan = _with_outcome(plan, self.placement.upload(plan))
         if plan.takes_part and self._feed:

@@ -18,7 +18,6 @@ from paramo.internal import Link, Membership
 from paramo.job import Job
 from paramo.listing import Listing
 from paramo.step_meter import Phase, StepMeter
-from paramo.torch.run.losses import ReportedLosses
 from paramo.torch.team import (
     count_collectives,
     has_process_group,
@@ -45,7 +44,6 @@ class Timing:
 
     Attributes:
         name: is given to each job that the run begins to use.
-        losses: go into the versions that the run publishes.
         rank: returns the rank that the program uses, if it has one.
         collectives: returns the calls of `torch.distributed` so far, if any.
     """
@@ -54,7 +52,6 @@ class Timing:
         self, cluster: Cluster, module: nn.Module | None, name: RunName
     ) -> None:
         self.name = name
-        self.losses = ReportedLosses()
         self._batch_examples = 0  # that the loop has received since a step
         self._link = Link(cluster)
         self._module = module
@@ -107,7 +104,6 @@ class Timing:
 
     def after_step(self, loss: Any, examples: int) -> None:
         """A job has recorded the step with its push, but a listing has not."""
-        self.losses.add(loss)
         if isinstance(self._job, Listing):
             self._job.count_step(_loss_on_host(loss), examples)
         self._was_training = self._module is not None and self._module.training

@@ -3,6 +3,7 @@ layers are on the servers."""
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
@@ -20,11 +21,13 @@ from paramo.torch.model.store import EXTRAS, Check
 from paramo.torch.model.values import copy_state, decode, encode
 from paramo.torch.model.writer import Superseded
 from paramo.torch.run import interrupts
+from paramo.torch.run.ending import OUTAGES
 from paramo.torch.run.extras import Extras
 from paramo.torch.run.heartbeat import RunHeartbeat
 from paramo.torch.run.periodic import Premature, StateAfterStep
 from paramo.torch.run.plan import StartPlan
 from paramo.torch.run.state import RunState
+from paramo.torch.servers import idle_note
 from paramo.torch.servers.save_leader import SaveLeader
 from paramo.torch.servers.schedule_note import ScheduleNote
 from paramo.torch.team import team_of
@@ -66,9 +69,8 @@ class Saves:
         self.leads: Callable[[], bool] = lambda: False
 
     def has_schedule(self) -> bool:
-        """Returns whether the last save has the script's `scheduler=`."""
-        is_given = "scheduler" in self._extras.objects
-        return is_given and self._extras.has_schedule(self._read_extras())
+        """Returns whether the last save sets the learning rate."""
+        return self._extras.has_schedule(self._read_extras())
 
     def recover(self, plan: StartPlan) -> None:
         """Commits what a kill has interrupted, before any worker's `start`."""
@@ -115,7 +117,7 @@ class Saves:
         """Replaces the last run's schedule, and its job's clock."""
         assert self._model is not None
         state = self._extras.state(self._progress.steps)
-        data = encode(state) if self._extras.objects else None
+        data = encode(state) if self._extras.has_state else None
         self._model.store.write({self._extras_record: data}, run=self._run())
         self._record_leader()
 
@@ -149,7 +151,9 @@ class Saves:
         self._is_clock_due = False
         if is_due and self._model and team_of(self._cluster).is_leader:
             self._model.store.write(run=self._run())
-        if self._extras.objects:
+        if self._model and (update := self._model.losses.find_update()):
+            self._store_losses(self._model, update)
+        if self._extras.has_state:
             is_wrong = self._extras.observe(steps := self._progress.steps)
             if is_wrong and (team_of(self._cluster).is_leader or self.leads()):
                 self.note.set(self._extras.course(steps))
@@ -167,7 +171,7 @@ class Saves:
         missed = self._missed
         self._missed = 0
         steps = self._progress.steps
-        if missed and self._model and self._extras.objects:
+        if missed and self._model and self._extras.has_state:
             noted = self.note.read(self._model.name)
             data = self._read_extras()
             self._extras.follow(data, noted, steps - missed, steps)
@@ -206,13 +210,21 @@ class Saves:
     def save_extras(self) -> None:
         """Stores the extras ahead of the writer's tasks, because the peers read
         them after the next round. Those tasks then store the run's step."""
-        if self._model and self._extras.objects and self._guard.allows():
+        if self._model and self._extras.has_state and self._guard.allows():
             data = encode(self._extras.state(self._progress.steps))
             run = None if self._model.writer.is_busy() else self._run()
             with self._extras_lock:
                 self._extras_saves += 1
                 self._model.store.write({self._extras_record: data}, run=run)
             self._are_extras_due = False
+
+    def _store_losses(self, model: BoundModel, update: dict[str, Any]) -> None:
+        """Another process may publish the weights before the next save."""
+        model.losses.note_stored(update)
+        if team_of(self._cluster).is_leader or self.leads():
+            model.writer.wait()
+            with contextlib.suppress(*OUTAGES):  # the next save makes up for it
+                model.store.write(run=update)
 
     def _save_due(self) -> None:
         if self.is_chosen(is_periodic=True):
@@ -233,8 +245,14 @@ class Saves:
         last = torn = 0
         if self.is_first or self._extras.objects:
             last, torn = recorded_steps(self._cluster, model.name)
+        saved = run.get("step", 0)
         recorded = last if self.is_first else 0
-        steps = resumed_step(run.get("step", 0), max(since, 0), recorded)
+        if member and last and since > 0:
+            idle = idle_note.read(self._cluster, model.name, member)
+            if idle and idle.rounds_since < since:
+                saved, since = idle
+                recorded = last
+        steps = resumed_step(saved, max(since, 0), recorded)
         is_shared = member and member.workers > 1 and not member.is_bsp
         if self.is_first and not (is_shared or plan.renews):
             steps -= torn  # `batches` repeats them, and they count only once
@@ -247,7 +265,7 @@ class Saves:
         data = self._read_extras()
         if data and plan.renews:
             self._extras.load_all_but_schedule(data)
-        elif self._extras.objects and not plan.renews:
+        elif (data or self._extras.objects) and not plan.renews:
             noted = self.note.read(model.name) if last else None
             self._extras.load(data, noted, steps, plan.adapts)
 
@@ -260,7 +278,7 @@ class Saves:
         all steps however old the last save is."""
         if self._periodic.host_key:
             state = self._extras.state(self._progress.steps)
-            fits = self._extras.objects and is_small(state)
+            fits = self._extras.has_state and is_small(state)
             kept = {"extras": state if fits else None, "run": self._run()}
             self._periodic.keep_on_host(kept)
 
@@ -295,7 +313,7 @@ class Saves:
             return
         store = self._model.store
         steps = self._progress.steps
-        state = self._extras.objects and copy_state(self._extras.state(steps))
+        state = self._extras.has_state and copy_state(self._extras.state(steps))
         run = self._run()
         check = self._check()
         saves = self._extras_saves
@@ -333,7 +351,7 @@ class Saves:
         return check
 
     def _read_extras(self) -> bytes | None:
-        if not (self._model and self._extras.objects):
+        if not self._model:
             return None
         name = self._extras_record
         return self._model.store.read([name]).get(name)
@@ -347,6 +365,7 @@ class Saves:
             "step": self._progress.steps,
             "job": job.name if job else None,
             "job_step": job.step if job else None,
+            **(self._model.losses.fields() if self._model else {}),
         }
 
 
