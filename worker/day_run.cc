@@ -5,7 +5,6 @@
 #include <string>
 #include <utility>
 
-#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "client/model/version_operations.h"
 #include "common/base/fault_point.h"
@@ -57,6 +56,10 @@ class DayRun {
           !input_.is_accepted) {
         return LeaveUnpromoted(facts);
       }
+      if (step != DayStep::kPromote && turn_ == nullptr) {
+        PARAMO_RETURN_IF_ERROR(TakeTurn());
+        continue;  // another day may have ended meanwhile
+      }
       if (step == DayStep::kBegin || step == DayStep::kTrain) {
         PARAMO_RETURN_IF_ERROR(CheckMayTrainAgain(facts));
       }
@@ -69,6 +72,16 @@ class DayRun {
     absl::Status status;
     bool joined_begun_run = false;
   };
+
+  // Keeps other days from the model until this one is promoted or refused.
+  absl::Status TakeTurn() {
+    const std::string identity =
+        absl::StrCat("day ", input_.day.Label(), " (",
+                     absl::Hex(input_.fingerprint, absl::kZeroPad16), ")");
+    PARAMO_ASSIGN_OR_RETURN(turn_,
+                            DayLock::TakeTurn(cluster_, job_, identity, stop_));
+    return absl::OkStatus();
+  }
 
   absl::Status Take(DayStep step, const DayFacts& facts) {
     if (step == DayStep::kBegin || step == DayStep::kPublish) {
@@ -108,15 +121,6 @@ class DayRun {
     if (status.ok() && facts.job && facts.job->phase == JobPhase::kStopped) {
       return absl::CancelledError(absl::StrCat(
           "job ", job_.job, " was stopped, so the day is unfinished"));
-    }
-    // The coordinator refuses a job with another job file or other rows.
-    if (absl::IsAlreadyExists(status) &&
-        (absl::StrContains(status.message(), " definition: ") ||
-         absl::StrContains(status.message(), "'s data differ from"))) {
-      status = absl::FailedPreconditionError(absl::StrCat(
-          "another day of model ", job_.table_prefix,
-          " is running; repeat this command after that day. The workers of one "
-          "day need the same files and job file"));
     }
     const bool may_be_race =
         (absl::IsFailedPrecondition(status) || absl::IsAlreadyExists(status)) &&
@@ -284,6 +288,7 @@ class DayRun {
   const DayInput& input_;
   const std::atomic<bool>& stop_;
   WorkerEnd& end_;
+  std::unique_ptr<DayLock> turn_;
   std::unique_ptr<DayLock> lock_;
   std::optional<Training> last_training_;  // until CheckMayTrainAgain
   int trainings_ = 0;

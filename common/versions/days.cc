@@ -31,6 +31,16 @@ bool HasRows(const Days& days, uint64_t rows) {
   return std::ranges::contains(days, rows, &Day::rows);
 }
 
+void AppendDay(Day day, Days& days) {
+  if (days.size() >= kDaysMax) days.erase(days.begin());
+  days.push_back(std::move(day));
+}
+
+std::string FormatDayLine(absl::string_view kind, const Day& day) {
+  return absl::StrCat(day.has_digest ? kind : "", DigitsOf(day.rows),
+                      day.name.empty() ? "" : " ", day.name, "\n");
+}
+
 // Without a name, any new day may be the correction.
 bool Corrects(const Day& day, const Days& group) {
   const std::string& name = group.front().name;
@@ -43,9 +53,13 @@ std::string Day::Label() const {
   return name.empty() ? "rows-" + DigitsOf(rows).substr(0, kLabelDigits) : name;
 }
 
-void DayList::Add(Day day) {
-  if (days.size() >= kDaysMax) days.erase(days.begin());
-  days.push_back(std::move(day));
+void DayList::Add(Day day) { AppendDay(std::move(day), days); }
+
+void DayList::BeginGeneration(uint64_t number) {
+  for (Day& day : std::exchange(days, {})) {
+    if (day.has_digest) AppendDay(std::move(day), earlier);
+  }
+  generation = number;
 }
 
 absl::Status CheckDayName(absl::string_view name) {
@@ -63,10 +77,8 @@ absl::Status CheckDayName(absl::string_view name) {
 
 std::string FormatDayList(const DayList& list) {
   std::string record;
-  for (const Day& day : list.days) {
-    absl::StrAppend(&record, day.has_digest ? "day " : "", DigitsOf(day.rows),
-                    day.name.empty() ? "" : " ", day.name, "\n");
-  }
+  for (const Day& day : list.earlier) record += FormatDayLine("earlier ", day);
+  for (const Day& day : list.days) record += FormatDayLine("day ", day);
   return absl::StrCat(record, "generation ", list.generation, "\n");
 }
 
@@ -80,10 +92,12 @@ DayList ParseDayList(absl::string_view record) {
     } else if (words.size() == 2 && words[0] == "generation" &&
                absl::SimpleAtoi(words[1], &number)) {
       list.generation = number;
-    } else if (words.size() >= 2 && words[0] == "day" &&
+    } else if (words.size() >= 2 &&
+               (words[0] == "day" || words[0] == "earlier") &&
                ParseDigits(words[1], number)) {
       const bool has_name = words.size() > 2 && CheckDayName(words[2]).ok();
-      list.Add({.name = has_name ? words[2] : "", .rows = number});
+      AppendDay({.name = has_name ? words[2] : "", .rows = number},
+                words[0] == "day" ? list.days : list.earlier);
     }
   }
   return list;

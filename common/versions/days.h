@@ -32,8 +32,12 @@ using Days = std::vector<Day>;  // oldest first
 struct DayList {
   Days days;                // at most kDaysMax
   uint64_t generation = 1;  // release.generation
+  // Of the generations that this one has replaced; at most kDaysMax.
+  Days earlier = {};
 
   void Add(Day day);
+  // Moves the days that have a digest to `earlier`, and drops the others.
+  void BeginGeneration(uint64_t number);
 };
 
 // Errors: INVALID_ARGUMENT unless it matches [A-Za-z0-9._:+-]{1,64}

@@ -29,6 +29,7 @@ void CheckRecords(const std::string& bytes) {
   const DayList list = ParseDayList(bytes);
   const DayList again = ParseDayList(FormatDayList(list));
   PARAMO_CHECK(again.days == list.days && again.generation == list.generation);
+  PARAMO_CHECK(again.earlier == list.earlier);
   const std::string facts = EncodeGateFacts(DecodeGateFacts(bytes));
   PARAMO_CHECK(EncodeGateFacts(DecodeGateFacts(facts)) == facts);
 }

@@ -1,4 +1,5 @@
-// Lets one worker at a time replace or publish a model.
+// Lets one day at a time train a model, and one worker at a time replace or
+// publish it.
 #pragma once
 
 #include <atomic>
@@ -12,16 +13,24 @@
 
 namespace paramo {
 
-// The holder is the only member of the job PREFIX.release, so the coordinator
-// frees the lock of a killed holder when its lease ends. A record of the model
-// could not serve, because the holder replaces all of those.
+// A holder is a member of a job, so the coordinator frees the lock of a killed
+// holder when its lease ends. A record of the model could not serve, because a
+// holder replaces all of those.
 // Borrows the cluster. Threads: one.
 class DayLock {
  public:
-  // Waits for as long as another worker holds the lock.
+  // Takes the lock PREFIX.release, and waits for as long as another worker
+  // holds it.
   // Errors: CANCELLED once `stop` is set; those of the cluster
   static absl::StatusOr<std::unique_ptr<DayLock>> Take(
       Cluster& cluster, const JobFile& job, const std::atomic<bool>& stop);
+  // Takes the lock PREFIX.day, which the workers with the same `identity`
+  // share. Waits for other holders, which may be leaving or may have been
+  // killed.
+  // Errors: as Take; FAILED_PRECONDITION if they outlast their lease
+  static absl::StatusOr<std::unique_ptr<DayLock>> TakeTurn(
+      Cluster& cluster, const JobFile& job, const std::string& identity,
+      const std::atomic<bool>& stop);
   ~DayLock();
 
   // False once the coordinator has given this worker up.
@@ -29,6 +38,10 @@ class DayLock {
 
  private:
   DayLock(Cluster& cluster, std::unique_ptr<Job> member);
+
+  // Returns null if the job is full, or has another definition.
+  static absl::StatusOr<std::unique_ptr<DayLock>> TryTake(Cluster& cluster,
+                                                          const JobSpec& spec);
 
   Cluster& cluster_;
   const std::unique_ptr<Job> member_;

@@ -20,8 +20,7 @@ absl::Status AddStoreFacts(const versions::Registry& registry,
   PARAMO_ASSIGN_OR_RETURN(facts.standing,
                           FetchDayStanding(registry, job, input));
   const auto& start = facts.standing.start;
-  const uint64_t own = Mix64(Mix64(input.day.rows) + input.settings);
-  facts.day = Mix64(own + (start ? start->snapshot_id : 0)) | 1;
+  facts.day = Mix64(input.fingerprint + (start ? start->snapshot_id : 0)) | 1;
   for (const auto& [number, version] : facts.standing.list.versions) {
     if (version.day == facts.day) facts.result = version;
   }

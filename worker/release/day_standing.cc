@@ -35,7 +35,8 @@ absl::Status CheckReferenceIsHeldOut(const JobFile& job, uint64_t day_digest,
       "be trained; keep that file apart");
 }
 
-// Release 0.11.0 stored no digests of rows, but its models list their files.
+// A model lists its files. That tells the parts of a day, and the days of
+// release 0.11.0, which stored no digests of rows.
 absl::StatusOr<bool> HasTrainedFiles(model::SavedModel& saved,
                                      const DayData& data) {
   const bool has_final = saved.records.contains(kFinalSummaryRecord);
@@ -79,7 +80,6 @@ class DayJudge {
     versions::DayList list =
         versions::ParseDayList(saved.records[versions::kDaysRecord].value);
     standing_.is_new_model = job_.release.generation > list.generation;
-    if (standing_.is_new_model) return absl::OkStatus();
     if (job_.release.generation < list.generation) {
       standing_.refusal = absl::StrCat(
           alias_, " has generation ", list.generation,
@@ -88,13 +88,22 @@ class DayJudge {
       return absl::OkStatus();
     }
     standing_.days = std::move(list);
-    const versions::Days& days = standing_.days.days;
-    if (CompareWithDays(days) ||
-        std::ranges::all_of(days, &versions::Day::has_digest)) {
+    if (standing_.is_new_model) {
+      standing_.days.BeginGeneration(job_.release.generation);
       return absl::OkStatus();
     }
-    PARAMO_ASSIGN_OR_RETURN(standing_.is_done,
+    const versions::Days& days = standing_.days.days;
+    if (CompareWithDays(days)) return absl::OkStatus();
+    PARAMO_ASSIGN_OR_RETURN(const bool has_files,
                             HasTrainedFiles(saved, input_.data));
+    if (!has_files) return absl::OkStatus();
+    if (!std::ranges::all_of(days, &versions::Day::has_digest)) {
+      standing_.is_done = true;
+    } else if (!input_.is_accepted) {
+      standing_.refusal = absl::StrCat(
+          alias_, " has trained all files of day ", input_.day.Label(),
+          " as parts of other days. To train them again, ", HowToAccept());
+    }
     return absl::OkStatus();
   }
 
@@ -153,24 +162,16 @@ class DayJudge {
 
   // A generation's first run has the files of many days under one name.
   void CompareWithEarlierGenerations() {
-    if (!standing_.start) return;
     const auto is_own = [this](const versions::Day& day) {
       return HasSameRows(day) ||
              (!day.name.empty() && day.name == input_.day.name);
     };
-    for (const uint64_t number : standing_.list.aliases.at(alias_)) {
-      const versions::Version& version = standing_.list.versions.at(number);
-      if (version.generation >= job_.release.generation ||
-          std::ranges::none_of(version.last_days, is_own)) {
-        continue;
-      }
-      standing_.refusal = absl::StrCat(
-          alias_, " had day ", input_.day.Label(), " in generation ",
-          version.generation, ", so the first run of generation ",
-          job_.release.generation,
-          " may have trained its rows. To train them anyway, ", HowToAccept());
-      return;
-    }
+    if (std::ranges::none_of(standing_.days.earlier, is_own)) return;
+    standing_.refusal = absl::StrCat(
+        alias_, " had day ", input_.day.Label(),
+        " in an earlier generation, so the first run of generation ",
+        job_.release.generation,
+        " may have trained its rows. To train them anyway, ", HowToAccept());
   }
 
   absl::Status CompareWithRollbacks() {
@@ -266,8 +267,9 @@ absl::StatusOr<DayInput> IdentifyDay(const versions::Registry& registry,
   PARAMO_RETURN_IF_ERROR(
       CheckReferenceIsHeldOut(job, input.data.digest, *reference));
   const std::string text = job.text + "\n" + job.release.day;
-  input.settings =
+  const uint64_t settings =
       Mix64(Mix64(HashBytes64(text.data(), text.size()) + test) + *reference);
+  input.fingerprint = Mix64(Mix64(input.day.rows) + settings);
   return input;
 }
 

@@ -16,7 +16,7 @@ namespace paramo {
 struct DayInput {
   versions::Day day;
   DayData data;
-  uint64_t settings = 0;  // a hash of the job file and the test files
+  uint64_t fingerprint = 0;  // of the rows, the job file and the test files
   bool is_accepted = false;
 };
 

@@ -104,9 +104,12 @@ absl::Status BeginDay(Cluster& cluster, const JobFile& job,
   }
   PARAMO_RETURN_IF_ERROR(EndEarlierJobs(cluster, job, stop));
   if (facts.standing.is_new_model) {
+    const versions::Days& replaced = facts.standing.days.earlier;
     LogInfo(
-        "generation %d of model %s starts from nothing, to replace version %d",
-        job.release.generation, job.table_prefix, start->number);
+        "generation %d of model %s starts from nothing, to replace version "
+        "%d%s",
+        job.release.generation, job.table_prefix, start->number,
+        replaced.empty() ? "" : " and " + DescribeDays(replaced));
     PARAMO_RETURN_IF_ERROR(DeleteModelIfPresent(cluster, job));
   } else if (start) {
     PARAMO_RETURN_IF_ERROR(LoadStartVersion(cluster, job, facts, go_on));

@@ -229,8 +229,8 @@ def test_a_new_generation_must_beat_production(local, name):
     train(3, "--day=c")
     assert production(name).days == ["b", "c"]
     # The new model's first files may have included day a.
-    assert "in generation 1" in train(6, "--day=a", status=NOT_PROMOTED)
-    assert "in generation 1" in train(1, status=NOT_PROMOTED)
+    assert "earlier generation" in train(6, "--day=a", status=NOT_PROMOTED)
+    assert "earlier generation" in train(1, status=NOT_PROMOTED)
     train(1, "--day=a", "--accept=a")
     assert "joined job" not in day("--day=a")
     assert production(name).days == ["b", "c", "a"]
@@ -243,6 +243,24 @@ def test_a_new_generation_must_beat_production(local, name):
     assert production(name).days == ["a", "d"]
     Path("job.yaml").write_text(new_job)
     assert "moved back from generation 2" in train(5, status=NOT_PROMOTED)
+
+
+def test_a_new_generation_trains_no_day_twice_after_retention(local, name):
+    Path("all").mkdir()
+    for seed in 1, 2, 3:
+        make_rows(seed).to_csv(f"all/{seed}.csv", index=False)
+    write_job(name)
+    train(1, "--day=a")
+    write_job(name, {"file": "all"}, generation=2)
+    assert "version 1 and the day a" in day("--day=all")
+    write_job(name, generation=2)
+    train(4, "--day=d")
+    assert cli(local, "model", "prune", name, "--keep=1")["deleted"] == [1]
+    assert "earlier generation" in train(5, "--day=a", status=NOT_PROMOTED)
+    # Only the first run's files have this day.
+    assert "all files of day c" in train(3, "--day=c", status=NOT_PROMOTED)
+    train(3, "--day=c", "--accept=c")
+    assert production(name).days == ["all", "d", "c"]
 
 
 def test_the_json_file_never_has_another_days_result(name):

@@ -146,7 +146,7 @@ def test_exactly_the_good_days_are_promoted(local, name, keys):
     trained = [x for x in cli(local, "history", name) if x.get("examples")]
     states = [x["state"] for x in trained]
     assert states == ["finished"] * 2 + ["failed"] + ["finished"] * 2
-    assert f"{name}.release" not in str(cli(local, "job", "list"))
+    assert f"{name}." not in str(cli(local, "job", "list"))
 
 
 def test_a_promoted_day_is_not_trained_again_after_retention(local, name):
@@ -304,6 +304,7 @@ def test_a_peer_publishes_for_a_killed_worker(name, faults):
     assert versions(name) == ([1], 1)
 
 
+@pytest.mark.leases_expire
 def test_the_wait_includes_the_promotion(local, name, faults):
     write_job(name)
     write_day(1)
@@ -327,6 +328,47 @@ def test_a_rollback_during_a_day_is_not_undone(local, name, faults):
             cli(local, "model", "rollback", name)
         finish(process)
     assert scores(name) == pytest.approx(expected, abs=1e-6)
+
+
+def second_day():
+    """Starts day 3 from files of its own, beside the day of job.yaml."""
+    job = json.loads(Path("job.yaml").read_text())
+    job["data"]["file"] = "other.csv"
+    write_day(3, file="other.csv")
+    Path("other.yaml").write_text(json.dumps(job))
+    command = [binary("paramo-worker"), "--job=other.yaml", "--day=other"]
+    return started(command, **PIPED)
+
+
+@pytest.mark.parametrize("point", ["worker.claim.after", "worker.day.trained"])
+def test_two_days_that_start_together_run_in_turn(name, faults, point):
+    expected = scores_after(f"{name}-plain", 1, 2, 3)
+    scores_after(name, 1)
+    write_day(2)
+    with contextlib.ExitStack() as stack:
+        with faults.hold(point) as hold:
+            first = stack.enter_context(worker("--day=first"))
+            hold.wait()
+            second = stack.enter_context(second_day())
+            assert any("because day first" in x for x in second.stderr)
+        for process in first, second:
+            assert "again" not in finish(process)[1]
+    assert versions(name) == ([1, 2, 3], 3)
+    assert scores(name) == pytest.approx(expected, abs=1e-6)
+
+
+def test_a_day_is_refused_while_another_one_goes_on(name, faults, monkeypatch):
+    monkeypatch.setenv("PARAMO_LEASE", "2s")
+    write_job(name)
+    write_day(1)
+    with contextlib.ExitStack() as stack:
+        with faults.hold("worker.day.trained") as hold:
+            first = stack.enter_context(worker("--day=first"))
+            hold.wait()
+            _, log = finish(stack.enter_context(second_day()), status=1)
+        assert "repeat this command after that day" in log
+        finish(first)
+    assert paramo.Versions(name, "versions").days("production") == ["first"]
 
 
 def test_a_lost_model_returns_from_the_store(local, name, known_scores):
