@@ -111,6 +111,14 @@ double FetchJobLease(const Handle& handle, const std::string& name) {
   return std::chrono::duration<double>(lease).count();
 }
 
+// Returns 0 if there is no such job.
+uint32_t FetchJobWorkers(const Handle& handle, const std::string& name) {
+  Result<JobReport> report = AwaitBlocking(
+      [use = handle->Open(), name] { return Job::Find(**use, name); });
+  if (report.status().code() == Code::kNotFound) return 0;
+  return ValueOrRaise(std::move(report)).spec.workers;
+}
+
 void SetData(JobHandle& handle, uint64_t examples, uint32_t batch,
              uint32_t epochs) {
   RaiseUnlessOk(Ask(
@@ -250,6 +258,9 @@ void BindJob(py::module_& module) {
                        py::is_method(module.attr("Cluster")));
   module.attr("Cluster").attr("job_lease") =
       py::cpp_function(&FetchJobLease, py::name("job_lease"),
+                       py::is_method(module.attr("Cluster")));
+  module.attr("Cluster").attr("job_workers") =
+      py::cpp_function(&FetchJobWorkers, py::name("job_workers"),
                        py::is_method(module.attr("Cluster")));
   module.attr("Cluster").attr("list_worker") =
       py::cpp_function(&ListWorker, py::name("list_worker"),

@@ -63,8 +63,7 @@ bool ContinuesStoppedJob(const JobReport& job, const Workload& work) {
 
 absl::Status ExplainDifference(Cluster& cluster, const JobFile& job,
                                const std::vector<TableSpec>& specs,
-                               const std::string& message) {
-  std::string text = message.substr(0, message.find("; open it as it is"));
+                               std::string text) {
   if (absl::StrContains(text, "rule.params.") ||
       absl::StrContains(text, "schedule") ||
       absl::StrContains(text, "clipping")) {

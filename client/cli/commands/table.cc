@@ -153,6 +153,10 @@ int RunTableCreate(const Args& args) {
   if (auto status = config.ParseMain(args)) return *status;
   ClusterControl control(flags);
   auto reply = control.CreateTable(spec, flags.timeout);
+  if (absl::IsAlreadyExists(reply.status())) {
+    return Fail(absl::AlreadyExistsError(absl::StrCat(
+        reply.status().message(), "; choose another name, or drop it first")));
+  }
   if (!reply.ok()) return Fail(reply.status());
   return ShowTable(flags, (*reply)->table());
 }

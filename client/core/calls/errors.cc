@@ -347,6 +347,10 @@ Status MakeStatus(const Call& call, absl::Duration now, bool of_pulls) {
   details.is_quota_full = answered && progress.answer.is_quota_full;
   if (details.is_quota_full) details.hint = kFullQuotaHint;
   if (answered) details.reason = wire::ReasonName(static_cast<Reason>(reason));
+  if (answered && static_cast<Reason>(reason) == Reason::kDeadline &&
+      parcel.is_pull && call.parked > absl::ZeroDuration()) {
+    details.reason = kSlowWorkersReason;
+  }
   const auto remedy = progress.error.GetPayload(kRemedyUrl);
   if (remedy.has_value()) {
     details.hint = std::string(*remedy);

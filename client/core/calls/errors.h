@@ -12,6 +12,9 @@
 
 namespace paramo::client {
 
+// The reason of a pull that timed out while its job's sync policy held it.
+inline constexpr char kSlowWorkersReason[] = "slow_workers";
+
 inline constexpr char kFullQuotaHint[] =
     "delete rows or tables of that prefix, or ask an admin to raise the quota; "
     "`paramo quota list` shows its use";

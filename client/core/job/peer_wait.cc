@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
+#include "client/core/calls/errors.h"
 #include "client/core/core.h"
 #include "client/core/job/ended_steps.h"
 
@@ -153,8 +154,7 @@ void GatedPulls::OnResponse(const std::shared_ptr<Pending>& pull,
     MutexLock lock(mu_);
     // The server's explanation may arrive after the deadline, and the
     // coordinator may be down, so either one's word is enough.
-    const bool server_says = status.code() == Code::kDeadlineExceeded &&
-                             status.message().starts_with("job ");
+    const bool server_says = status.details().reason == kSlowWorkersReason;
     const bool gated =
         server_says || (status.code() == Code::kDeadlineExceeded &&
                         awaited_at_ >= pull->sent_at);
@@ -167,7 +167,7 @@ void GatedPulls::OnResponse(const std::shared_ptr<Pending>& pull,
         details.message =
             absl::StrCat("job ", job_, " timed out waiting for ", awaited_);
       }
-      details.reason = "deadline";
+      details.reason = kSlowWorkersReason;
       details.elapsed = absl::ToChronoMilliseconds(now - pull->started_at);
       details.hint = ExplainOwnWait(pull->options.clock);
       if (details.hint.empty()) details.hint = kJobTimeoutHint;

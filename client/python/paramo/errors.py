@@ -30,6 +30,7 @@ class ParamoError(Exception):
         message: what is wrong.
         action: what was tried, "push of table user".
         table: its name, or "".
+        parameter: the name of that table in a PyTorch module, or "".
         shard: its number, or None.
         endpoint: host:port that was asked last, or "".
         attempts: how often it was sent.
@@ -46,7 +47,7 @@ class ParamoError(Exception):
                  attempts: int = 0, elapsed: float = 0.0,
                  applied: str | None = None, hint: str = "",
                  sections: int = 0, sections_taken: int = 0,
-                 reason: str = "") -> None:
+                 reason: str = "", parameter: str = "") -> None:
         super().__init__(message)
         self.code = code or self.default_code
         self.message = message
@@ -61,9 +62,11 @@ class ParamoError(Exception):
         self.sections = sections
         self.sections_taken = sections_taken
         self.reason = reason
+        self.parameter = parameter
 
     def __str__(self) -> str:
-        return (f"{self.code}: {self.message}\n"
+        subject = f"{self.parameter}: " if self.parameter else ""
+        return (f"{self.code}: {subject}{self.message}\n"
                 f"  tried: {self._tried()}\n"
                 f"  your data: {self._data()}\n"
                 f"  fix: {self.hint or 'look at `paramo status`'}")
@@ -189,6 +192,7 @@ _BY_REASON: dict[str, type[ParamoError]] = {
     "session_expired": SessionExpired,
     "session_fenced": SessionExpired,
     "dimensions": SchemaMismatch,
+    "slow_workers": StaleRead,
 }
 
 # Groups share their errors with the programs, which have flags.
@@ -212,10 +216,6 @@ def _of_core(**fields: Any) -> ParamoError:
     if kind is SchemaMismatch and fields["action"].startswith(
             ("snapshot ", "federation ", "model ")):
         kind = AlreadyExists
-    # A server that made a pull wait for other workers says "job NAME waits".
-    if (kind is DeadlineExceeded and fields["reason"] == "deadline"
-            and fields["message"].startswith("job ")):
-        kind = StaleRead
     if fields["action"].startswith(("collective of group ", "gossip in ")):
         for flag, argument in _ARGUMENTS.items():
             for key in ("message", "hint"):

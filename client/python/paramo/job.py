@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import re
 import time
 import warnings
 from collections.abc import Callable, Mapping
@@ -381,20 +380,26 @@ class Job:
         return self._core
 
     def _join(self) -> Any:
-        lease = self._spec["lease_ms"] / 1000
+        core = self._cluster._core
+        own_lease = self._spec["lease_ms"] / 1000
         # The calls do not count, because they may wait out an outage.
         waited = 0.0
+        may_wait = self._awaits_leases
         while True:
             try:
-                return self._cluster._core.join(self._spec)
+                return core.join(self._spec)
             except NotFound:  # a peer has deleted the job before this join
                 if waited > self._timeout:
                     raise
             except SchemaMismatch as error:
-                if not (self._awaits_leases and re.search(
-                        "differs: (workers|lease_ms): ", error.message)):
+                if not may_wait:
                     raise
-                lease = lease or self._cluster._core.job_lease(self.name)
+                # Only these two settings change when the last lease ends. A
+                # peer may just have changed them, so one more attempt follows.
+                lease = core.job_lease(self.name)
+                differs = core.job_workers(self.name) != self._spec["workers"]
+                may_wait = differs or own_lease not in (0, lease)
+                lease = own_lease or lease
                 if waited > min(lease + min(lease + 1, 15), self._timeout):
                     error.hint = ("to change workers= or lease=, stop all "
                                   "workers")

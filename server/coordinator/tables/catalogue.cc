@@ -129,8 +129,7 @@ absl::StatusOr<const v1::Table*> Catalogue::Resolve(v1::TableSpec& wanted,
           it->second->version() > 1
               ? "; if `paramo table alter` changed it, ask for the new values "
                 "or alter it back"
-              : "",
-          "; open it as it is, choose another name, or drop it first"));
+              : ""));
     }
     return it->second.get();
   }

@@ -18,6 +18,12 @@ ADAPT = (
     'pass existing="adapt" to keep what still fits, or existing="reset" '
     "to start anew"
 )
+OTHER_TABLE = f"{ADAPT}. Give each of several parallel trials its own name="
+REPLACED = (
+    "use the model and the optimizer of the latest start, or start the trainer "
+    "again. A reset replaces the tables of earlier trials, so give each trial "
+    "that you keep its own name="
+)
 RESTORE = "restore the model from a snapshot or with `paramo model resume`"
 NEW_RUN = (
     "Pass a new run= to begin a run whose epoch, data position, "
@@ -137,6 +143,5 @@ def table_replaced(name: str) -> NotFound:
         f"table {name} was dropped or replaced",
         action="look up rows",
         table=name,
-        hint="start the trainer again. A reset replaces the tables of earlier "
-        "trials, so give each trial that you keep its own name=",
+        hint=REPLACED,
     )

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from torch import Tensor, nn
 
 from paramo.errors import SchemaMismatch
-from paramo.torch.messages import ADAPT, RESTORE, invalid
+from paramo.torch.messages import ADAPT, OTHER_TABLE, RESTORE, invalid
 from paramo.torch.model.manifest import Manifest
 from paramo.torch.model.parts import Parts, fits, module_of, shape_of
 
@@ -129,5 +129,5 @@ def _check_shape(stored: Manifest, name: str, parameter: Tensor) -> None:
             f"{name} has shape {shape}, but the cluster's {stored.name!r} has "
             f"{entry.shape}",
             action=f"resume {stored.name}",
-            hint=ADAPT,
+            hint=OTHER_TABLE,
         )

@@ -102,7 +102,7 @@ class Stepper:
         if not self._defers_errors:
             raise error
         if self._state.model:
-            self._state.model.name_parameter(error)
+            self._state.model.explain(error)
         return self._steps.defer(error)
 
     def _prepare(self, step: Step, outcome: Outcome) -> PendingStep | None:
