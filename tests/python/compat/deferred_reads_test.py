@@ -16,12 +16,13 @@ torch = pytest.importorskip("torch")
 
 from support.torchscript import HAS_TORCHSCRIPT  # noqa: E402
 import paramo.torch as remote  # noqa: E402
+from paramo.torch import private  # noqa: E402
 
 IDS = torch.tensor([2, 0])
 WEIGHT = torch.arange(6.0).reshape(3, 2)
 
 needs_guard = pytest.mark.skipif(
-    not hasattr(torch._C, "_set_storage_data_ptr_access_error_msg"),
+    not private.FORBIDS_ACCESS,
     reason="this PyTorch cannot forbid the access to a storage",
 )
 
@@ -101,7 +102,11 @@ REFUSED_READS = {
 @pytest.mark.filterwarnings("ignore:.*deprecated")
 @pytest.mark.parametrize("has_graph", [False, True])
 @pytest.mark.parametrize("read", READS)
-def test_a_read_gets_the_rows_and_shares_their_pull(table, read, has_graph):
+@pytest.mark.parametrize("forbids", sorted({False, private.FORBIDS_ACCESS}))
+def test_a_read_gets_the_rows_and_shares_their_pull(
+    table, read, has_graph, forbids, monkeypatch
+):
+    monkeypatch.setattr(private, "FORBIDS_ACCESS", forbids)
     before = table.cluster.stats["calls"]
     with torch.set_grad_enabled(has_graph):
         first, second = table(IDS), table(IDS.flip(0))
@@ -144,7 +149,6 @@ def test_the_profiler_may_record_an_outputs_address(table, capfd):
     assert "defer=False" not in capfd.readouterr().err
 
 
-@needs_guard
 def test_a_cpp_extension_gets_the_rows_without_deferring(address):
     program = Path(__file__).with_name("extension_program.py")
     command = [*processes.TORCH_PYTHON, program, address]

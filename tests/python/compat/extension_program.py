@@ -18,10 +18,13 @@ import torch
 
 import paramo
 import paramo.torch as remote
+from paramo.torch import private
 
 IDS = torch.tensor([[2], [0]])
 WEIGHT = torch.arange(6.0).reshape(3, 2)
 EXPECTED = [4, 5, 0, 1]
+NO_MEMORY = "not allocated yet"
+REFUSAL = "defer=False" if private.FORBIDS_ACCESS else NO_MEMORY
 
 
 def compile_extension():
@@ -82,10 +85,13 @@ def main(cluster):
         assert count_pulls(cluster, model) == 1
         for table in model:
             output = table(IDS)
-            with pytest.raises(RuntimeError, match="defer=False"):
+            with pytest.raises(RuntimeError, match=REFUSAL):
                 extension.read(output)
             assert extension.read(output.clone()) == EXPECTED
             assert extension.read(output) == EXPECTED
+        with torch.autograd.profiler.profile(record_shapes=True):
+            with pytest.raises(RuntimeError, match=NO_MEMORY):
+                extension.read(model[0](IDS))
 
     model, optimizer = build(cluster, "never", defer=False)
     with optimizer:

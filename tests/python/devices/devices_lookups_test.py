@@ -19,7 +19,6 @@ from support.lookup_models import (  # noqa: E402
 from torch import nn  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
-from paramo.torch import private  # noqa: E402
 
 pytestmark = pytest.mark.usefixtures("kind")
 
@@ -194,17 +193,17 @@ def test_weights_of_several_calls_get_their_gradients(client, name, where):
 
 
 @needs_counts
-def test_an_unfilled_output_holds_nan(client, name, monkeypatch):
-    """The test device's new memory would hold NaN anyway."""
+def test_an_unfilled_output_has_no_memory_to_read(client, name):
     model = nn.Embedding(9, 2, sparse=True).to(DEVICE)
+    expected = model.weight.detach().cpu()
     with remote.distribute(model, sgd(model), client, name=name):
-        monkeypatch.setattr(torch, "empty", torch.zeros)
         for sizes in [(2, 4), (2, 3), (3, 1, 2)]:
             outputs = [model(torch.arange(x).to(DEVICE)) for x in sizes]
-            with private.without_dispatch():
-                raw = torch.cat(outputs).cpu()
-            assert raw.shape == (sum(sizes), 2) and raw.isnan().all()
-            assert torch.cat(outputs).isfinite().all()
+            outputs = [x.unsqueeze(1).squeeze(1) for x in outputs]
+            assert not any(map(torch.Tensor.data_ptr, outputs))
+            rows = torch.cat([expected[:x] for x in sizes])
+            assert torch.cat(outputs).cpu().equal(rows)
+            assert all(map(torch.Tensor.data_ptr, outputs))
 
 
 @pytest.mark.parametrize("mode", [torch.enable_grad, torch.inference_mode])

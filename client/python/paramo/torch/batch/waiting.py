@@ -116,7 +116,7 @@ def _fill(candidates: Sequence[Unfilled]) -> None:
     if not own:
         return
     buffers = [x.buffer for x in own]
-    raw_access.allow([x for x in buffers if x.is_cpu])
+    raw_access.allow(buffers, [x.call.stream for x in own])
     pooling.fill([x.call for x in own], buffers)
     devices = {x.call.device for x in own if x.call.stream is not None}
     ready = {device: transfer.Ready(device) for device in devices}

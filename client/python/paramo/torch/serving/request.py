@@ -95,7 +95,7 @@ class Request(Waiting):
             output = self.read(call)
         else:
             shape = *call.shape, rows.dim
-            buffer = raw_access.unfilled(shape, dtype, ids.device)
+            [buffer] = raw_access.unfilled([shape], dtype, ids.device)
             with self.lock:  # another thread may use an output
                 if len(self.waiting) >= WAITING_MAX:
                     self.pull()

@@ -8,7 +8,6 @@ node. A later call only takes its output. An unexpected call is a group of one.
 
 from __future__ import annotations
 
-import math
 import weakref
 from typing import Any
 
@@ -92,7 +91,8 @@ class PreparedOutputs:
             hooked = private.hooked([x.gradient.handle for x in tables])
             for index in reversed(hooked) if graph else ():
                 del tables[index]
-        buffers = _allocate([(*call.shape, x.dim) for x in tables], call)
+        shapes = [(*call.shape, x.dim) for x in tables]
+        buffers = raw_access.unfilled(shapes, call.dtype, call.device)
         outputs: Any = [private.make_subclass(Deferred, x) for x in buffers]
         calls: list[Call | None] = [None] * len(tables)
         # Each place is the list in which a node expects a call, and an index.
@@ -125,19 +125,3 @@ class PreparedOutputs:
                 self._made.add(old := form if form in left else left[0])
                 return [x for ref in earlier.tables[old] if (x := ref())]
         return [rows]
-
-
-def _allocate(shapes: list[tuple[int, ...]], like: Call) -> list[Tensor]:
-    """Returns unfilled buffers. Code that reads such a buffer without telling
-    PyTorch gets an error, or at least NaN."""
-    if raw_access.can_forbid(like.device):
-        return raw_access.forbidden(shapes, like.dtype)
-    options: Any = {"dtype": like.dtype, "device": like.device}
-    if len(shapes) == 1:
-        return [torch.full(shapes[0], math.nan, **options)]
-    sizes = list(map(math.prod, shapes))
-    source = torch.full((sum(sizes),), math.nan, **options)
-    buffers = [source.new_empty(size) for size in sizes]
-    if len(source):  # CUDA's kernel divides by this length
-        torch.split_with_sizes_copy(source, sizes, out=buffers)
-    return [x.resize_(shape) for x, shape in zip(buffers, shapes, strict=True)]

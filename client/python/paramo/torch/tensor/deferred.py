@@ -104,7 +104,10 @@ class Deferred(Tensor):
             )
             return func(*args, **kwargs)
         with private.without_dispatch():
-            result = func(*args, **(kwargs or {}))
+            if wait is not None and func is not _aten.view.default:
+                result = _as_view(func, *args)
+            else:
+                result = func(*args, **(kwargs or {}))
         if wait is None and not _tracks_base(func, args):
             return result
         wait = getattr(args[0], "_wait", None)
@@ -255,6 +258,14 @@ class Deferred(Tensor):
         with private.without_dispatch():
             plain: Tensor = _aten.alias.default(self)
         return plain
+
+
+def _as_view(func: Any, tensor: Tensor, *args: Any) -> Any:
+    """Runs a reshape. Only `view` accepts a tensor that has no memory yet."""
+    if Tensor.untyped_storage(tensor).nbytes():
+        return func(tensor, *args)
+    shape = func(torch.empty(tensor.shape, device="meta"), *args).shape
+    return _aten.view.default(tensor, shape)
 
 
 def _traced(

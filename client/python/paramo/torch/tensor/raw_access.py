@@ -2,15 +2,15 @@
 
 `Deferred` overrides the methods that expose its memory. This module covers the
 paths that call no method: `to_dlpack` waits for the values, and any other
-request for the address raises an error until they have arrived.
+request for the address raises an error until they have arrived. Where PyTorch
+cannot forbid that request, the output has no memory until then, as a parameter
+that FSDP has freed. `data_ptr<T>()` then raises, and `data_ptr()` is null.
 """
 
 from __future__ import annotations
 
 import functools
-import sys
 from collections.abc import Sequence
-from types import ModuleType
 from typing import Any
 
 import torch
@@ -18,8 +18,9 @@ from torch import Tensor
 from torch.utils import dlpack
 
 from paramo.torch import private
+from paramo.torch.tensor import transfer
 from paramo.torch.tensor.deferred import wait_for
-from paramo.torch.tensor.patching import once
+from paramo.torch.tensor.patching import once, replace_everywhere
 
 _MESSAGE = (
     "the output of a Paramo table was read without a PyTorch operator before "
@@ -28,43 +29,38 @@ _MESSAGE = (
 )
 
 
-def can_forbid(device: torch.device) -> bool:
-    """Other devices are left alone, because their allocators and backends may
-    ask for the address without reading the values. So does the profiler."""
-    return (
-        device.type == "cpu"
-        and private.FORBIDS_ACCESS
-        and not private.is_profiling()
-    )
-
-
-def forbidden(
-    shapes: Sequence[tuple[int, ...]], dtype: torch.dtype
+def unfilled(
+    shapes: Sequence[tuple[int, ...]], dtype: torch.dtype, device: torch.device
 ) -> list[Tensor]:
-    """Returns CPU buffers whose every access raises a RuntimeError."""
-    buffers = list(map(_empty(dtype).new_empty, shapes))
-    private.forbid_access(buffers, _MESSAGE)
+    """Returns buffers that nothing can read before `allow`."""
+    buffers = list(map(_empty(dtype, device).new_empty, shapes))
+    # The profiler and other backends ask for addresses without reading values.
+    is_known = device.type in ("cpu", "cuda") and not private.is_profiling()
+    if is_known and private.FORBIDS_ACCESS:
+        private.forbid_access(buffers, _MESSAGE)
+    else:
+        for buffer in buffers:
+            buffer.untyped_storage().resize_(0)
     return buffers
 
 
-def unfilled(
-    shape: tuple[int, ...], dtype: torch.dtype, device: torch.device
-) -> Tensor:
-    """Returns a buffer that is forbidden or NaN."""
-    if can_forbid(device):
-        return forbidden([shape], dtype)[0]
-    return torch.full(shape, torch.nan, dtype=dtype, device=device)
-
-
-def allow(buffers: Sequence[Tensor]) -> None:
-    """Lets forbidden buffers be filled."""
+def allow(buffers: Sequence[Tensor], streams: Sequence[Any]) -> None:
+    """Lets buffers be filled. `streams` are those on which they were made."""
     private.forbid_access(buffers, None)
+    storages = list(map(Tensor.untyped_storage, buffers))
+    if 0 not in map(torch.UntypedStorage.nbytes, storages):
+        return
+    for stream in set(streams):
+        with transfer.on_stream(stream):  # each has its own pool of memory
+            for index, storage in enumerate(storages):
+                if streams[index] == stream and not storage.nbytes():
+                    storage.resize_(buffers[index].nbytes)
 
 
 @functools.cache
-def _empty(dtype: torch.dtype) -> Tensor:
+def _empty(dtype: torch.dtype, device: torch.device) -> Tensor:
     """Its `new_empty` is faster than `torch.empty` with these options."""
-    return torch.empty(0, dtype=dtype, device="cpu")
+    return torch.empty(0, dtype=dtype, device=device)
 
 
 @once
@@ -77,9 +73,4 @@ def wrap_to_dlpack() -> None:
         return plain(data, *args, **kwargs)
 
     to_dlpack.__doc__ = plain.__doc__
-    for module in list(sys.modules.values()):
-        if issubclass(type(module), ModuleType):
-            # `vars` would run a module that is imported lazily.
-            names = ModuleType.__getattribute__(module, "__dict__")
-            if names.get("to_dlpack") is plain:
-                names["to_dlpack"] = to_dlpack
+    replace_everywhere("to_dlpack", plain, to_dlpack)

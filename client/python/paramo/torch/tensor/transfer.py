@@ -189,6 +189,13 @@ def side_stream(device: torch.device, purpose: str) -> Iterator[Any]:
         yield stream
 
 
+def on_stream(stream: Any) -> Any:
+    """Makes a stream current during a block. None stands for the CPU."""
+    if stream is None:
+        return _UNORDERED
+    return _backend(stream.device).stream(stream)
+
+
 def between(streams: set[Any]) -> contextlib.AbstractContextManager[None]:
     """Orders the block's work after all that is queued on these streams, and
     before their later work. The host does not wait. None stands for the CPU."""
