@@ -401,6 +401,7 @@ def to_table(
             mode=module.mode, include_last_offset=module.include_last_offset
         )
     weight = module.weight
+    is_in_state = private.has_aliases(weight)  # as in an earlier state dict
     table = (EmbeddingBag if is_bag else Embedding)(
         len(weight),
         weight.shape[1],
@@ -412,6 +413,8 @@ def to_table(
         **options,
     )
     rows = table._rows
+    if is_in_state:
+        rows.checks.saved_rows.note_memory(weight)
     rows.take_over(weight)
     for each in module, *sharers:
         kind: Any = type(each)

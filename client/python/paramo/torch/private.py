@@ -129,6 +129,7 @@ is_profiling = _find("torch._C", "_autograd._profiler_enabled")
 tracing_state = _find("torch._C", "_get_tracing_state")
 if not IS_TESTED:
     tracing_state = getattr(torch.jit, "is_tracing", lambda: False)
+_storage_users = _find("torch._C", "_storage_Use_Count")
 _forbid = _find("torch._C", "_set_storage_data_ptr_access_error_msg")
 _allow = _find("torch._C", "_clear_storage_data_ptr_access_error_msg")
 FORBIDS_ACCESS = exists(_forbid) and exists(_allow)
@@ -204,6 +205,14 @@ def versions(tensors: Collection[Tensor]) -> list[int]:
         return list(map(operator.attrgetter("_version"), tensors))
     except RuntimeError:  # an inference tensor has none
         return list(map(version, tensors))
+
+
+def has_aliases(tensor: Tensor) -> bool:
+    """Whether another tensor uses the memory of an ordinary parameter."""
+    if type(tensor) is not nn.Parameter:
+        return False
+    storage = tensor.untyped_storage()  # this object counts as one user
+    return bool(_storage_users(storage._cdata) > 2)
 
 
 def base_of(tensor: Tensor) -> Tensor:

@@ -108,6 +108,40 @@ def test_an_early_or_detached_state_is_not_loaded_as_a_mixture(
         torch.testing.assert_close(model(IDS).detach(), expected)
 
 
+def save_with_torch(state, path):
+    torch.save(state, path)
+
+
+def save_safetensors(state, path):
+    pytest.importorskip("safetensors.torch").save_file(state, path)
+
+
+@pytest.mark.parametrize("save", [save_with_torch, save_safetensors])
+def test_a_refused_save_keeps_the_last_file(cluster, name, tmp_path, save):
+    model, plain = build()
+    with remote.distribute(model, plain, cluster, name=name) as optimizer:
+        detached = {k: x.detach() for k, x in model.state_dict().items()}
+        save(detached, path := tmp_path / "model")
+        saved = path.read_bytes()
+        train(model, optimizer, IDS)
+        with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
+            save(detached, path)
+        assert path.read_bytes() == saved
+
+
+def test_a_resume_outdates_only_the_early_state(cluster, name):
+    model, plain = build()
+    with remote.distribute(model, plain, cluster, name=name) as optimizer:
+        train(model, optimizer, IDS)
+    vectors = torch.ones(6, 2)
+    model, plain = build(nn.Embedding.from_pretrained(vectors, freeze=False))
+    early = list(model.state_dict().items())
+    with remote.distribute(model, plain, cluster, name=name, existing="resume"):
+        with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
+            torch.save(early, io.BytesIO())
+    assert vectors.sum() == 12
+
+
 @placed
 def test_a_module_that_holds_its_optimizer_can_be_copied(cluster, name, dense):
     model, plain = build()

@@ -8,6 +8,7 @@ import contextlib
 import copy
 import io
 import os
+import pickle
 import random
 
 import paramo
@@ -26,6 +27,7 @@ young_clusters, address, cluster = young_cluster.FIXTURES
 PLACEMENTS = ["servers", "allreduce", "replicate", "external"]
 IDS = torch.arange(12)
 EPOCHS = 3
+WEIGHTS = "rows.weight", "dense"
 
 
 class Counts(nn.Module):
@@ -51,7 +53,15 @@ class Killed(Exception):
     pass
 
 
+KEPT_FORMS = [
+    lambda x: x,
+    lambda x: x.detach(),
+    lambda x: x.detach().cpu(),
+    lambda x: x.data,
+    lambda x: x[:],
+]
 STALE_USES = [
+    lambda model, state: pickle.dumps(state),
     lambda model, state: model.load_state_dict(state),
     lambda model, state: torch.save(state, io.BytesIO()),
     lambda model, state: copy.deepcopy(state),
@@ -78,8 +88,15 @@ class Script:
         """Many scripts load their checkpoint even if the cluster is whole."""
         return self.choose.random() < 0.5
 
+    def keep(self, model):
+        """Returns a state that shares the model's memory."""
+        form = self.choose.choice(KEPT_FORMS)
+        items = model.state_dict().items()
+        return {k: form(x) if torch.is_tensor(x) else x for k, x in items}
+
     def start(self, **options):
         model = Counts()
+        self.early = self.keep(model)
         own = model, torch.optim.SGD(model.parameters(), 1), self.cluster
         options = {"name": self.name, "run": "first"} | options
         if self.placement == "replicate":
@@ -126,13 +143,16 @@ class Script:
                 if not steps:
                     self.fail(optimizer)
                 steps -= 1
-                kept = model.state_dict().copy()
+                kept = self.keep(model)
+                clones = {k: x.clone() for k, x in kept.items() if k in WEIGHTS}
                 optimizer.zero_grad()
                 (-model(ids).sum()).backward()
                 optimizer.step()
-                if self.placement != "replicate":  # it has no table
+                assert clones["rows.weight"][:, 0].equal(clones["dense"])
+                has_table = self.placement != "replicate"
+                for state in (kept, self.early) if has_table else ():
                     with pytest.raises(paramo.InvalidArgument, match="older"):
-                        choose.choice(STALE_USES)(model, kept)
+                        choose.choice(STALE_USES)(model, state)
                 self.save(model, optimizer, choose.random() < 0.3)
 
     def fail(self, optimizer):

@@ -492,6 +492,15 @@ def test_a_backward_pass_tells_which_leaves_it_needs():
     assert seen == [[False, True], [True, False]]
 
 
+def test_a_parameter_knows_of_its_aliases():
+    weight = torch.nn.Parameter(torch.zeros(2))
+    assert not private.has_aliases(weight)
+    alias = weight.detach()
+    assert private.has_aliases(weight)
+    del alias
+    assert not private.has_aliases(weight)
+
+
 def test_access_to_memory_can_be_forbidden():
     private.forbid_access([tensor := torch.zeros(1)], "not yet")
     if torch.__version__ >= "2.14" and torch.version.cuda:

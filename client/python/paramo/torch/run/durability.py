@@ -73,8 +73,7 @@ def report_risks(state: RunState, resumes: bool) -> None:
 
 
 def report_large_tables(state: RunState) -> None:
-    """Speaks at the start, because `torch.save` empties the last checkpoint's
-    file before it meets the rows that it cannot save."""
+    """Speaks at the start, because the first checkpoint may be hours away."""
     large = [
         name
         for rows, name in state.pipeline.tables.names.items()
@@ -84,7 +83,7 @@ def report_large_tables(state: RunState) -> None:
     if large:
         say(
             f"once {', '.join(large)} has 1 GiB of rows, torch.save of the "
-            f"model's state fails and leaves an unusable file; {SNAPSHOTS_HINT}"
+            f"model's state fails; {SNAPSHOTS_HINT}"
         )
 
 

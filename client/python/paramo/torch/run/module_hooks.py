@@ -11,7 +11,6 @@ from torch import nn
 from paramo.torch import private
 from paramo.torch.run.placement import SavePlacement
 from paramo.torch.run.state import RunState
-from paramo.torch.step.module import TableModule
 from paramo.torch.table import selection
 from paramo.torch.table.checkpoints.model_load import ModelLoad
 from paramo.torch.table.checkpoints.saved_rows import SavedRows
@@ -50,7 +49,9 @@ class ModuleHooks:
             cleanup.enter_context(private.add_save_hook(model, hook))
         if self._tables.names:
             ModelLoad.wrap(model, cleanup)
-            _watch_states(model)
+            tables = state.model.parts.tables.values()
+            saved = [x.checks.saved_rows for x in tables]
+            SavedRows.watch(model, saved, resumes=state.decision.plan.keeps)
 
     def _after_save(self, *arguments: Any) -> None:
         arguments[-1][_ORIGIN] = self._tables.role.origin()
@@ -83,15 +84,6 @@ class ModuleHooks:
         assigns = bool(metadata.get("assign_to_params_buffers"))
         if tensors := self._state.last_step.note_load(layer, loaded, assigns):
             self._placement.note_load(tensors)
-
-
-def _watch_states(model: nn.Module) -> None:
-    """Follows the state dicts of each module that has a table below it."""
-    modules = dict(model.named_modules())
-    for path, module in modules.items():
-        while path and isinstance(module, TableModule):
-            path = path.rpartition(".")[0]
-            SavedRows.watch(modules.get(path, model))
 
 
 class WeakHook:

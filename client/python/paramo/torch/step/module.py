@@ -15,7 +15,12 @@ from paramo.torch import assumptions, callers, foreign, private
 from paramo.torch.registry import registry
 from paramo.torch.step import ddp_outputs
 from paramo.torch.step.reads import reads
-from paramo.torch.table.checkpoints import checkpoint, planners, unsaved
+from paramo.torch.table.checkpoints import (
+    checkpoint,
+    planners,
+    torch_save,
+    unsaved,
+)
 from paramo.torch.table.checkpoints.model_load import ModelLoad
 from paramo.torch.table.checkpoints.templates import ORDER_HINT
 from paramo.torch.table.rows import Rows
@@ -38,6 +43,7 @@ class TableModule(nn.Module):
         nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
         assumptions.check_release()
         data_setter.register()
+        torch_save.wrap()
         ddp_outputs.watch(_tables_in)
         if private.IS_TESTED:
             raw_access.wrap_to_dlpack()
@@ -175,11 +181,6 @@ class TableModule(nn.Module):
             checkpoint.check_source(self._rows, entries)
         else:
             yield f"{prefix}weight"
-
-    def _check_unmixed(self, state: dict[str, Any], prefix: str) -> None:
-        rows = self._rows
-        entries = (state.get(prefix + x) for x in ("weight", "values"))
-        rows.checks.saved_rows.check_unmixed(entries, rows.was_resumed)
 
     def _load_from_state_dict(
         self, state_dict: Any, prefix: str, *results: Any, **_: Any

@@ -184,7 +184,6 @@ class Rows:
     def take_over(self, weight: Tensor) -> None:
         """Makes a converted module's weight the weight of this table."""
         self.local.is_whole = not weight.is_meta
-        self.checks.saved_rows.note_origin(weight)
         by_handle[id(weight)] = by_handle.pop(id(self.gradient.handle))
         self.gradient.handle = self.gradient.handle.replace(weight)
 

@@ -2,14 +2,15 @@
 
 The dense entries of a state dict share memory with the parameters. Programs
 rely on that when they save one dict repeatedly, or only load into it. Once the
-model changes, such a dict has new dense values and old rows, so its rows then
-refuse every use.
+table changes, such a dict has new dense values and old rows. The rule is that
+old rows refuse every use if they are in one container with the memory of a
+parameter that trains.
 """
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, NamedTuple, NoReturn
 
 from torch import Tensor, nn
@@ -18,8 +19,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 from paramo.torch import private
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table.checkpoints import unsaved
-from paramo.torch.tensor import sharded
-from paramo.torch.tensor.virtual import Virtual
+from paramo.torch.table.checkpoints.holders import memory_of, tensors_beside
 
 _GET_AGAIN = (
     "get the model's state again for each checkpoint. To keep a state, take "
@@ -27,36 +27,27 @@ _GET_AGAIN = (
 )
 
 _copies: Any = WeakIdKeyDictionary()
-_watched = weakref.WeakSet[nn.Module]()
+# The storages of the rows that were copied since their table last changed.
+_fresh = weakref.WeakKeyDictionary[Any, "weakref.ref[SavedRows]"]()
 
 
 class _Stale(Tensor):
     """Becomes the class of rows whose state dict has newer dense values."""
 
-    was: tuple[type, str]  # the tensor's class, and the error's message
+    was: tuple[type, SavedRows]  # the tensor's class, and its table
 
     @classmethod
     def __torch_function__(
         cls, func: Any, types: Any, args: Any = (), kwargs: Any = None
     ) -> NoReturn:
         given = private.tree_leaves((args, kwargs))
-        stale = next(x for x in given if isinstance(x, _Stale))
-        raise invalid(stale.was[1], _GET_AGAIN)
+        next(x for x in given if isinstance(x, _Stale)).refuse()
+
+    def refuse(self) -> NoReturn:
+        raise invalid(self.was[1]._old_copy(), _GET_AGAIN)
 
     def __repr__(self, **_: Any) -> str:  # type: ignore[override]
-        return f"Stale({self.was[1]!r})"
-
-
-class _State(NamedTuple):
-    """Refers weakly to the entries of one state dict.
-
-    Attributes:
-        rows: those of one table.
-        dense: those that share memory with a parameter that trains.
-    """
-
-    rows: list[weakref.ref[Tensor]]
-    dense: list[weakref.ref[Tensor]]
+        return f"Stale({self.was[1]._old_copy()!r})"
 
 
 class _Copy(NamedTuple):
@@ -72,26 +63,28 @@ class SavedRows:
         self._is_current = False  # rows were copied since the last step
         self._has_new_moments = False  # and so were moments, for a checkpoint
         self._expects_load = False
+        self._may_be_fresh = False  # spares most steps a look at `_fresh`
         self._steps = 0
-        self._states: list[_State] = []  # since the last change
-        # The steps and the tensor's version when rows were put into a storage.
-        self._storages = weakref.WeakKeyDictionary[Any, tuple[int, int]]()
+        self._model: Callable[[], nn.Module | None] = lambda: None
 
     @staticmethod
-    def watch(module: nn.Module) -> None:
-        """Follows the state dicts of a module with tables, for its lifetime."""
-        if module not in _watched:
-            _watched.add(module)
-            private.add_save_hook(module, _note_state)
+    def watch(model: nn.Module, tables: list[SavedRows], resumes: bool) -> None:
+        """Takes the model whose run has started. A resume replaces the rows
+        that a module had before its first run."""
+        new = [x for x in tables if x._model() is None]
+        for each in tables:
+            each._model = weakref.ref(model)
+        if new and resumes:
+            new[0]._expire(_storages_of(new))
 
     @staticmethod
     def expect_load(entry: Any) -> bool:
         """Returns whether this value of a state dict is a copy of rows."""
         if copy := _find_copy(entry):
             copy.owner._expects_load = True
-        for tensor in _tensors_of(entry):
-            if is_stale(tensor):
-                tensor.__class__, _ = vars(tensor).pop("was")
+        for tensor in filter(is_stale, private.tree_leaves(entry)):
+            tensor.__class__, owner = vars(tensor).pop("was")
+            owner.note_memory(tensor)
         return copy is not None
 
     @staticmethod
@@ -108,35 +101,19 @@ class SavedRows:
         elif (copy := _find_copy(state)) and copy.steps != copy.owner._steps:
             raise invalid(copy.owner._old_copy(), _GET_AGAIN)
 
-    def note_origin(self, weight: Tensor) -> None:
-        """Takes the weight that becomes the table. The state dicts from before
-        that moment share its memory."""
-        if type(weight) is nn.Parameter:
-            self._note_storage(weight, steps=-1)
-
-    def check_unmixed(self, entries: Iterable[Any], was_resumed: bool) -> None:
-        """Checks the rows of a state that shares its dense values with the
-        model. This also finds detached rows, and those from before the run.
-
-        Raises:
-            InvalidArgument: the table has changed since the rows were taken.
-        """
-        for entry in () if self._expects_load else entries:
-            if not _has_storage(entry):
-                continue
-            steps, version = self._storages.get(
-                entry.untyped_storage(), (0, -1)
-            )
-            is_old = max(steps, 0) < self._steps or (steps < 0 and was_resumed)
-            if is_old and version == private.version(entry):
-                raise invalid(self._old_copy(), _GET_AGAIN)
+    def note_memory(self, rows: Any) -> None:
+        """Takes a copy of the rows, or the weight that becomes the table, whose
+        memory the earlier state dicts share."""
+        if (storage := memory_of(rows)) is not None:
+            _fresh[storage] = weakref.ref(self)
+            self._may_be_fresh = True
 
     def note_copy(self, entries: Iterable[Any]) -> None:
         self._is_current = True
         copy = _Copy(self, self._steps)
         for entry in entries:
             _copies[_identity(entry)] = copy
-            self._note_storage(entry, self._steps)
+            self.note_memory(entry)
 
     def is_current(self, entry: Any) -> bool:
         """Whether this value of a state dict was made since the last step."""
@@ -147,16 +124,8 @@ class SavedRows:
 
     def note_change(self, loaded: Collection[Any] = ()) -> None:
         """Precedes a step, a write, or the load of these entries."""
-        states = self._states
-        self._states = []
-        for state in states:
-            rows = [x for ref in state.rows if (x := ref()) is not None]
-            if any(x is y for x in rows for y in loaded):
-                self._states.append(state)
-            elif any(ref() is not None for ref in state.dense):
-                for tensor in (x for x in rows if not is_stale(x)):
-                    vars(tensor)["was"] = type(tensor), self._old_copy()
-                    tensor.__class__ = _Stale
+        kept = set(map(memory_of, loaded))
+        self._expire(_storages_of([self]) - kept)
 
     def note_load(self, entries: Collection[Any]) -> None:
         self.note_change(entries)
@@ -176,17 +145,33 @@ class SavedRows:
         """Warns of new moments beside old rows. It does not raise, because the
         program may have saved just the optimizer's state."""
         self._steps += 1
-        if self._states:
-            self.note_change()
+        may_be_fresh = self._may_be_fresh
+        self._may_be_fresh = False
+        if may_be_fresh and _storages_of([self]):  # one search for all tables
+            owners = filter(None, {ref() for ref in list(_fresh.values())})
+            own = [x for x in owners if x._model() is self._model()]
+            self._expire(_storages_of(own))
         lacks_rows = self._has_new_moments and not self._is_current
         self._has_new_moments = self._is_current = False
         if lacks_rows and any(x.owner is self for x in list(_copies.values())):
             warn(f"{self._old_copy()}; {_GET_AGAIN}")
 
-    def _note_storage(self, rows: Any, steps: int) -> None:
-        if _has_storage(rows):
-            known = steps, private.version(rows)
-            self._storages[rows.untyped_storage()] = known
+    def _expire(self, storages: set[Any]) -> None:
+        """Applies the rule to these storages of `_fresh`."""
+        if not storages or (model := self._model()) is None:
+            return
+        owners = {x: _fresh.pop(x)() or self for x in storages}
+        trained = (x for x in model.parameters() if x.requires_grad)
+        if not (dense := set(map(memory_of, trained)) - {None}):
+            return
+        for tensors in tensors_beside(storages, list(_copies)):
+            if dense.isdisjoint(map(memory_of, tensors)):
+                continue
+            for tensor in tensors:
+                owner = owners.get(memory_of(tensor))
+                if owner and type(tensor) is not nn.Parameter:
+                    vars(tensor)["was"] = type(tensor), owner
+                    tensor.__class__ = _Stale
 
     def _old_copy(self) -> str:
         return f"the model's state dict has an older copy of {self._name}"
@@ -197,37 +182,16 @@ def is_stale(entry: Any) -> bool:
     return isinstance(entry, _Stale)
 
 
-def _has_storage(entry: Any) -> bool:
-    if not isinstance(entry, Tensor) or isinstance(entry, Virtual):
-        return False
-    return not (
-        sharded.is_sharded(entry) or entry.is_sparse or entry.is_inference()
-    )
+def check_usable(entry: Any) -> None:
+    """Raises InvalidArgument if this value of a state has old or no rows."""
+    if issubclass(type(entry), _Stale):
+        entry.refuse()
+    if issubclass(type(entry), Tensor | unsaved.Unsaved):
+        unsaved.check_saved(entry)
 
 
-def _note_state(module: nn.Module, state: Any, prefix: str, _: Any) -> None:
-    """Tells each table which dense entries a new state dict has."""
-    trained = (k for k, x in module.named_parameters() if x.requires_grad)
-    found = (state.get(prefix + key) for key in trained)
-    dense = [
-        weakref.ref(x)
-        for x in found
-        if isinstance(x, Tensor) and not _find_copy(x)
-    ]
-    states: dict[SavedRows, _State] = {}
-    for key, entry in state.items() if dense else ():
-        if key.startswith(prefix) and (copy := _find_copy(entry)):
-            own = states.setdefault(copy.owner, _State([], dense))
-            own.rows.extend(map(weakref.ref, _tensors_of(entry)))
-    for owner, own in states.items():
-        live = [x for x in owner._states if x.rows[0]() is not None]
-        owner._states = live + [own] * bool(own.rows)
-
-
-def _tensors_of(entry: Any) -> list[Tensor]:
-    """Leaves out a tensor without values, which has its own error."""
-    tensors = (x for x in private.tree_leaves(entry) if isinstance(x, Tensor))
-    return [x for x in tensors if not isinstance(x, Virtual)]
+def _storages_of(owners: list[SavedRows]) -> set[Any]:
+    return {x for x, ref in list(_fresh.items()) if ref() in owners}
 
 
 def _find_copy(entry: Any) -> _Copy | None:

@@ -53,23 +53,10 @@ def check_state(model: nn.Module, state: Any, strict: bool) -> bool:
     if errors:
         head = f"Error(s) in loading state_dict for {type(model).__name__}:"
         raise RuntimeError("\n\t".join([head, *errors]))
-    loaded = [
-        (state[key], p)
+    return any(
+        key in state and p.requires_grad and type(p) is not TableWeight
         for key, p in nn.Module.named_parameters(model)
-        if key in state and p.requires_grad and type(p) is not TableWeight
-    ]
-    if any(_shares_memory(*pair) for pair in loaded):
-        for prefix, module in private.load_order(model):
-            if check_unmixed := getattr(type(module), "_check_unmixed", None):
-                check_unmixed(module, state, prefix)
-    return bool(loaded)
-
-
-def _shares_memory(given: Any, own: Tensor) -> bool:
-    is_plain = type(given) is Tensor and type(own) is nn.Parameter
-    if not is_plain or given.is_sparse or own.is_sparse:
-        return False
-    return given.untyped_storage() is own.untyped_storage()
+    )
 
 
 def _has_other_shape(given: Any, own: Tensor) -> bool:

@@ -1,0 +1,68 @@
+"""Finds the containers that have a tensor on some memory.
+
+A program can detach a state dict's entries and put them into another dict. No
+hook sees that, so only a search of the heap finds the result.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any
+
+from torch import Tensor, nn
+
+from paramo.instances import instances_of
+from paramo.torch import private
+from paramo.torch.tensor import sharded
+from paramo.torch.tensor.resizable import Resizable
+
+
+def memory_of(value: Any) -> Any:
+    """Returns the storage of an ordinary tensor or of a shard, or else None."""
+    if issubclass(type(value), Tensor) and sharded.is_sharded(value):
+        value = private.local_shard(value)
+    if type(value) in (Tensor, Resizable, nn.Parameter):
+        with contextlib.suppress(RuntimeError):  # sparse, or within `vmap`
+            return value.untyped_storage()
+    return None
+
+
+def tensors_beside(
+    storages: Collection[Any], known: Iterable[Any]
+) -> list[list[Tensor]]:
+    """Returns the tensors of each dict, list or tuple that has a tensor on one
+    of these storages. It searches the heap at least twice.
+
+    Args:
+        known: such tensors. Older PyTorch hides those that have a view.
+    """
+    found = [
+        x
+        for x in (*instances_of(Tensor), *known)
+        if type(x) is not nn.Parameter and memory_of(x) in storages
+    ]
+    return [list(_tensors_in(x)) for x in _holders_of(found)]
+
+
+def _holders_of(objects: list[Any]) -> list[Any]:
+    """Leaves out a module's globals, whose entries are unrelated."""
+    found = [
+        x
+        for x in (gc.get_referrers(*objects) if objects else ())
+        if issubclass(type(x), dict | list | tuple)
+        and x is not objects
+        and not (type(x) is dict and "__name__" in x)
+    ]
+    tuples = [x for x in found if type(x) is tuple]
+    return found + _holders_of(tuples) if tuples else found
+
+
+def _tensors_in(holder: Any) -> Iterator[Tensor]:
+    """A tuple may be one of a dict's items, or the entry of `in_one_entry`."""
+    for value in list(holder.values() if isinstance(holder, dict) else holder):
+        if type(value) is tuple:
+            yield from _tensors_in(value)
+        elif issubclass(type(value), Tensor):
+            yield value
