@@ -1,7 +1,6 @@
 """With dense="external", a second optimizer trains the dense layers."""
 
 import contextlib
-import warnings
 
 import paramo
 import pytest
@@ -118,17 +117,16 @@ def test_a_stop_keeps_the_objects_of_every_rank(ranks, address, name, kind):
 
 
 def resume_without_state(address, name):
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
+    with pytest.raises(paramo.InvalidArgument, match="keep_tables") as refusal:
         train("fsdp", address, name, has_state=False)
-    return [str(x.message) for x in caught]
+    return refusal.value.message
 
 
 def test_a_restart_names_the_moments_that_were_not_saved(ranks, address, name):
     stopped = ranks.run(2, train, "fsdp", address, name, 3, has_state=False)
     assert stopped == [(4, 4)] * 2
-    [message], _ = ranks.run(2, resume_without_state, address, name)
-    assert "the program's other optimizers start anew" in message
+    for message in ranks.run(2, resume_without_state, address, name):
+        assert "the program's other optimizers would start anew" in message
 
 
 def train_part(address, name, folder, steps):

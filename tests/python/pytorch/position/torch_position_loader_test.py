@@ -331,3 +331,4 @@ def test_a_loader_that_cannot_continue_warns(
     with optimizer, pytest.warns(DifferenceWarning, match=message):
         for ids in optimizer.batches(DataLoader(range(50), **options)):
             step(model, optimizer, ids)
+        assert model(torch.arange(50))[:, 0].tolist() == [2] * 5 + [1] * 45

@@ -25,6 +25,7 @@ from support.replicas import in_threads  # noqa: E402
 from paramo.internal import Link  # noqa: E402
 from paramo.torch import Sampler  # noqa: E402
 from paramo.torch.data.order import Order  # noqa: E402
+from paramo.torch.servers.saves import Saves  # noqa: E402
 
 pytestmark, client = position_runs.MARKS, position_runs.client
 young_clusters, address, cluster = young_cluster.FIXTURES
@@ -222,6 +223,25 @@ def test_the_end_of_an_epoch_adds_no_steps_to_a_resumed_run(address, client):
         wait_until(has_expired, period=0.1)
         workers = [spawn(command, stdout=subprocess.PIPE) for _ in range(2)]
         assert [x.communicate()[0] for x in workers] == [expected] * 2
+
+
+def test_empty_rounds_are_no_steps_even_if_their_save_is_lost(
+    address, monkeypatch
+):
+    def work(cluster, _):
+        options = {"sync": paramo.BSP(), "workers": 2}
+        model, optimizer = plain_model(cluster, "idle", **options)
+        first = optimizer.steps
+        for ids in optimizer.batches(Sampler(50, 10)):
+            step(model, optimizer, ids)
+        optimizer.job.barrier(f"end{optimizer.epoch}")
+        position_runs.kill(optimizer)
+        return first, optimizer.steps
+
+    # As if the workers were killed before that save, and lost their host.
+    monkeypatch.setattr(Saves, "save_clock", lambda _: None)
+    assert in_threads(address, 2, work) == [(0, 3)] * 2
+    assert in_threads(address, 2, work) == [(3, 6)] * 2
 
 
 def test_a_restart_with_other_workers_waits_for_the_old_lease(address):

@@ -30,7 +30,7 @@ ONLY_OPTIMIZER = FACTS | {
 # keeps the earlier source. The columns are the weights of the tables and of the
 # dense layers, the moments of both, the position, and the learning rate.
 OF_THE_CLUSTER = {
-    ("servers", "continues"): "CC CC C .",
+    ("servers", "continues"): "CC CC C C",
     ("servers", "renews"): "CC CC . .",
     ("workers", "continues"): "CC CC C C",
     ("workers", "renews"): "CC CC S .",
@@ -149,6 +149,8 @@ def _of_the_cluster(case):
         return (".. .." if has_rows and not is_restart else "C. C.") + row[5:]
     if case.is_trained:
         return row
+    if case.family == "servers":  # no loop has changed the rate
+        row = row[:-1] + "."
     is_requested = case.existing or case.label == "same"
     if has_state and case.family == "servers":  # no step has left a state
         row = "CC C. . ."

@@ -51,7 +51,10 @@ def plan_of(case):
     steps, early = 2 * (plan.keeps and case.is_trained), known.early
     if plan.keeps:
         saved = {
-            "servers": Saved(has_moments=bool(steps) or not early.has_moments),
+            "servers": Saved(
+                has_moments=bool(steps) or not early.has_moments,
+                has_rate=bool(steps),
+            ),
             "workers": Saved(has_rate=True, steps=steps, tables_steps=steps),
             "external": Saved(known.has_dense_layers, has_moments=False),
         }

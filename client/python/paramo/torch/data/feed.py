@@ -143,7 +143,6 @@ class Feed:
                 continue
             if isinstance(source, LoaderSource):
                 self._absence.check(source, epoch)
-                pace.awaits_worker = bool(source.absent)
             if not has_waited and pace.workers > 1:
                 idle.enter_context(self._waiting())
             waited = pace.wait(epoch, self._ledger.epoch <= epoch)

@@ -103,21 +103,14 @@ def warn_of_workers(epoch: int, before: int, now: int) -> None:
     )
 
 
-def _check_unshuffled(loader: Any, is_restored: bool) -> None:
-    """Called before a loader skips batches in an order that was not saved."""
+def _shuffles(loader: Any, is_restored: bool = False) -> bool:
+    """Whether the loader draws a new order for each pass."""
     sampler = index_sampler_of(loader)
     # That of torchdata is no subclass, and has its order in the loader's state.
     is_lost = type(sampler).__name__ == "RandomSampler" and not is_restored
-    if is_lost or isinstance(
+    return is_lost or isinstance(
         sampler, RandomSampler | SubsetRandomSampler | WeightedRandomSampler
-    ):
-        if has_state(loader):
-            raise other_order_error()
-        warn(  # release 0.11.0 has stored the position
-            "a loader that shuffles continues an epoch whose order was not "
-            "saved. Unless the program seeds it before each epoch, examples "
-            "are skipped and repeated. A paramo.torch.Sampler keeps its order"
-        )
+    )
 
 
 class LoaderSource:
@@ -274,7 +267,8 @@ class LoaderSource:
         self._pass.start += start
         count = held.read - self._pass.start
         if is_begun and not (point.checks or is_known):
-            _check_unshuffled(loader, self._pass.is_restored)
+            if _shuffles(loader, self._pass.is_restored):
+                raise other_order_error()
         if last.has_state:
             self._seek = Seek(self._pass, count)
         else:
@@ -316,7 +310,20 @@ class LoaderSource:
         elif has_begun and size not in (0, self._batch_size):
             warn_of_batch_size(lane.epoch, size, self._batch_size)
             _restart(lane, lane.epoch)
+        elif has_begun and self._has_lost_order(lane):
+            warn(
+                f"epoch {lane.epoch} began in an order that was not saved, so "
+                "the loader that shuffles repeats it from its start"
+            )
+            _restart(lane, lane.epoch)
         lane.key[2:] = [self._batch_size, *filter(None, [self._length])]
+
+    def _has_lost_order(self, lane: Lane) -> bool:
+        """Release 0.11.0 stored no order, nor does a loader without shuffle."""
+        if self._reading.knows_order or not self._may_shuffle:
+            return False
+        is_saved = lane.state and Point.decode(lane.state).order
+        return not is_saved and _shuffles(self._loader)
 
     @staticmethod
     def _check_size(ledger: Ledger, size: int) -> None:

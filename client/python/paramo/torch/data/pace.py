@@ -49,11 +49,10 @@ class Pace:
         pause_max: seconds between two calls of `wait`.
         is_polled: the feed yields `IDLE` instead of calling `wait`.
         reads_only: it does so without asking for further data.
-        awaits_worker: the epoch waits for a lost worker's replacement.
     """
 
     pause_max = 0.1
-    is_polled = reads_only = awaits_worker = False
+    is_polled = reads_only = False
     between_steps: Callable[[bool], None]
 
     def __init__(

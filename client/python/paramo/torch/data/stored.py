@@ -137,6 +137,10 @@ class StoredKeeper(Keeper):
         self._members()
         return self._session
 
+    def job_id(self) -> int:
+        self._members()
+        return self._job_id
+
     def is_gone(self, owner: str) -> bool:
         scope, job_id, session = _parse(owner)
         if (member := self._link.member) is None or scope != self.scope:

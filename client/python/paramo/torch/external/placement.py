@@ -264,6 +264,9 @@ class External(Placement):
 
     def before_step(self) -> None:
         self.match.check()
+        if self._needs_checkpoint:
+            self._check_moments()
+            self._needs_checkpoint = False
         self.snapshots.keep_promises()
         if self._schedule and self._schedule.settle():
             self._state.decision.learn(continues_schedule=True)
@@ -272,9 +275,6 @@ class External(Placement):
     def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
         self._backward_wait.end()
         self._stopped.before_step()
-        if self._needs_checkpoint:
-            self._needs_checkpoint = False
-            self._warn_of_new_moments()
         push, verdict = self.update.reduce(step)
         self._waits.collect()  # the step's checks have waited for the device
         if push and self._pace.relay and not self._team.is_reader:
@@ -404,24 +404,28 @@ class External(Placement):
         self.role.starts.list_start()
         return steps, epoch, has_dense, self.role.starts.start
 
-    def _warn_of_new_moments(self) -> None:
+    def _check_moments(self) -> None:
+        """A restart must continue the dense layers' moments. Another run may
+        start them anew."""
         state = self._state
-        steps = self._state.progress.steps
-        if not steps:
+        if not (steps := state.progress.steps):
             return
-        load = (
+        hint = (
             "Load a checkpoint of the model and the optimizer after distribute"
         )
         if not self._stopped.has_all_moments():
-            warn(
-                f"{state.name!r} resumes at step {steps}, but the moments of "
-                f"the program's other optimizers start anew. {load}, or pass "
-                "those optimizers in state="
-            )
+            moments = "the moments of the program's other optimizers"
+            hint += ", or pass those optimizers in state="
         elif not isinstance(state.optimizer, SGD) or any(
             group["momentum"] for group in state.optimizer.param_groups
         ):
-            warn(
-                f"{state.name!r} resumes at step {steps}, but the dense "
-                f"layers' moments start anew. {load}"
+            moments = "the dense layers' moments"
+        else:
+            return
+        problem = f"{state.name!r} resumes at step {steps}, but {moments} "
+        if state.decision.plan.restarts and not self._options.keep_tables:
+            raise invalid(
+                f"{problem}would start anew",
+                f"{hint}. To go on without the moments, pass keep_tables=True",
             )
+        warn(f"{problem}start anew. {hint}")

@@ -38,6 +38,13 @@ class Extras:
         self._line: tuple[int, int] | None = None  # base and rate
         self._counts: list[int] = []  # before the last three steps
         self._rates: list[list[float]] = []  # likewise
+        self._first_rates = extras.rates_of(state.optimizer.param_groups)
+        self._has_own_rates = False
+
+    @property
+    def has_state(self) -> bool:
+        """Whether there is anything to save."""
+        return bool(self.objects) or self._keeps_rates()
 
     def observe(self, steps: int) -> bool:
         """Called before each step. Returns whether the last save is wrong."""
@@ -50,7 +57,8 @@ class Extras:
         if self._line and count == self._line[0] + self._line[1] * steps:
             # A rate that changes in every step is left to the periodic saves.
             has_jumped = self._rates[0] == self._rates[1] != rates
-            is_new = has_jumped and self._scheduler is not None
+            is_kept = self._scheduler is not None or self._keeps_rates()
+            is_new = has_jumped and is_kept
             return (is_new or start != self._epochs.start) and not self._line[1]
         rate = int(len(set(counts)) == len(counts) > 1 and self._can_step())
         self._line = count - rate * steps, rate
@@ -77,6 +85,7 @@ class Extras:
                 for key, extra in self.objects.items()
             },
             "rates": [group["lr"] for group in self._optimizer.param_groups],
+            "has_own_rates": self._keeps_rates(),
             "line": self._line,
             "epoch_start": self._epochs.start,
             "steps": steps,
@@ -103,9 +112,9 @@ class Extras:
         self._epochs.start = saved.get("epoch_start")
 
     def has_schedule(self, data: bytes | None) -> bool:
-        """Returns whether `load` would take the scheduler and its rates."""
+        """Returns whether `load` would take the saved rates."""
         if not data or self._scheduler is None:
-            return False
+            return bool(data and self._takes_rates(decode(data)))
         kind, _ = decode(data)["objects"].get("scheduler", ("", None))
         return bool(kind == type(self._scheduler).__name__)
 
@@ -130,6 +139,20 @@ class Extras:
             since = saved["steps"]
         if since < steps and self._scheduler is not None:
             self._advance(self._line, noted, since, steps)
+
+    def _keeps_rates(self) -> bool:
+        """Whether the loop has changed the rates without any scheduler."""
+        groups = self._optimizer.param_groups
+        if self._scheduler is not None or "initial_lr" in groups[0]:
+            return False
+        rates = extras.rates_of(groups[: len(self._first_rates)])
+        self._has_own_rates |= rates != self._first_rates
+        return self._has_own_rates
+
+    def _takes_rates(self, saved: dict[str, Any]) -> bool:
+        is_scheduled = "initial_lr" in self._optimizer.param_groups[0]
+        is_plain = self._scheduler is None and not is_scheduled
+        return is_plain and bool(saved.get("has_own_rates"))
 
     def _can_step(self) -> bool:
         has_count = extras.count_of(self._scheduler) is not None
@@ -161,7 +184,7 @@ class Extras:
                 )
         for key, state in states.items():
             sharded_state.load(self.objects[key], state)
-        if "scheduler" in states:
+        if "scheduler" in states or self._takes_rates(saved):
             groups = self._optimizer.param_groups
             for group, rate in zip(groups, saved["rates"], strict=False):
                 group["lr"] = rate

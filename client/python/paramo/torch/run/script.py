@@ -6,8 +6,8 @@ import numbers
 from collections.abc import Mapping
 from typing import Any
 
-from paramo.torch.messages import NEW_RUN, say, warn
-from paramo.torch.model.extras import count_of
+from paramo.torch.messages import NEW_RUN, invalid, say, warn
+from paramo.torch.model.extras import count_of, is_scheduler
 from paramo.torch.run.state import RunState
 
 _LENGTHS = "T_max", "total_iters", "total_steps"  # of PyTorch's schedulers
@@ -51,6 +51,27 @@ class Script:
             warn(
                 f"{self._state.name!r} resumes with the options of its save, "
                 f"and ignores {', '.join(ignored)}. {NEW_RUN}"
+            )
+
+    def check_restart(self) -> None:
+        """Called before the first step of a restart.
+
+        Raises:
+            InvalidArgument: a scheduler would repeat its schedule.
+        """
+        state = self._state
+        facts = state.decision.plan.facts
+        is_saved = any(is_scheduler(x, key) for key, x in state.extras.items())
+        is_loaded = facts.states or facts.early.has_state
+        is_scheduled = "initial_lr" in state.optimizer.param_groups[0]
+        if is_scheduled and not (is_saved or is_loaded):
+            raise invalid(
+                f"{state.name!r} restarts at step {state.progress.steps}, but "
+                "its optimizer has a scheduler that would start anew",
+                'pass that scheduler as scheduler=, with existing="adapt", and '
+                "then make up its steps, as in `while scheduler.last_epoch < "
+                "optimizer.epoch: scheduler.step()`. Or load a checkpoint of "
+                "the optimizer and the scheduler",
             )
 
     def check_schedule(self) -> None:

@@ -20,14 +20,13 @@ from paramo.torch.messages import read_ahead_error
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import registry
 from paramo.torch.run.state import RunState
+from paramo.torch.servers import idle_note
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.servers.meeting import Meeting
 from paramo.torch.servers.saves import Saves
 from paramo.torch.team import team_of
 
 _EPOCHS = 1 << 21  # a note has the epoch modulo this
-# The model's step is derived from the job's clock since the last save.
-_EMPTY_ROUNDS_PER_SAVE = 64
 
 
 class _Flag(enum.IntFlag):
@@ -62,8 +61,7 @@ class JobPace(Pace):
         self._link = Link(state.cluster)
         self._saves = saves
         self._all_saves = all_saves
-        self._is_behind = self.averages = False
-        self._empty_rounds = 0
+        self._is_behind = self._has_empty_rounds = self.averages = False
         self._meeting = meeting
         self._at_begin: list[object] | None = None  # until the second batch
         self._skipped_first = False
@@ -92,8 +90,9 @@ class JobPace(Pace):
 
     def end_epoch(self, epoch: int) -> None:
         super().end_epoch(epoch)
-        if self._empty_rounds:
-            self._save_step()
+        if self._has_empty_rounds:
+            self._has_empty_rounds = False
+            self._saves.save_clock()
 
     @explaining_deadlock()
     def wait(self, epoch: int, is_unfinished: bool) -> Waited:
@@ -134,11 +133,6 @@ class JobPace(Pace):
         marks = [x is not None and (id(x), private.version(x)) for x in grads]
         return [self._pipeline.steps.count, *marks] if marks else []
 
-    def _save_step(self) -> None:
-        """Keeps a resumed run from counting the empty rounds as steps."""
-        self._empty_rounds = 0
-        self._saves.save_clock()
-
     def _sit_out(
         self, member: Membership, epoch: int, is_unfinished: bool
     ) -> Waited:
@@ -155,6 +149,9 @@ class JobPace(Pace):
         clock = member.job.step
         flags = _Flag.UNFINISHED * is_unfinished
         note = self._note(member.job, epoch, _Flag(flags))
+        if self._saves.is_first:
+            steps = self._progress.steps
+            note |= idle_note.make(self.keeper.job_id(), clock, steps)
         member.end_step(clock, parts=self.keeper.receipts.part([], 0, note))
         member.begin_step(clock + 1)
         notes = self._last_round(member)
@@ -162,11 +159,7 @@ class JobPace(Pace):
         self._is_behind |= has_stepped
         for saves in self._all_saves() if has_stepped else ():
             saves.miss_step()
-        self._empty_rounds += not has_stepped
-        # A worker that joins would count the rounds since the save as steps.
-        limit = 1 if self.awaits_worker else _EMPTY_ROUNDS_PER_SAVE
-        if self._empty_rounds >= limit:
-            self._save_step()
+        self._has_empty_rounds |= not has_stepped
         goes_on = any(
             _Flag.UNFINISHED in flags and (epoch - of) % _EPOCHS < _EPOCHS // 2
             for of, flags in notes

@@ -1,0 +1,115 @@
+"""A start continues the learning rate, or its error has a working remedy."""
+
+import contextlib
+
+import paramo
+import pytest
+
+torch = pytest.importorskip("torch")
+import paramo.torch as remote  # noqa: E402
+from torch import nn  # noqa: E402
+
+pytestmark = pytest.mark.filterwarnings("ignore:Detected call of")
+IDS = torch.arange(2)
+placed = pytest.mark.parametrize("dense", ["servers", "allreduce"])
+
+
+def build(width=2, kind=torch.optim.SGD):
+    torch.manual_seed(0)
+    model = nn.Sequential(nn.Embedding(2, width), nn.Linear(width, 1))
+    return model, kind(model.parameters(), 0.1)
+
+
+def step(model, optimizer):
+    optimizer.zero_grad()
+    (model(IDS) - 1).square().sum().backward()
+    optimizer.step()
+
+
+def train(model, optimizer, end_epoch, fails_at=None):
+    """Trains three epochs of two batches."""
+    while optimizer.epoch < 3:
+        for _ in optimizer.batches(remote.Sampler(2, 1)):
+            if optimizer.steps == fails_at:
+                raise ZeroDivisionError
+            step(model, optimizer)
+        end_epoch()
+    return model(IDS).detach()
+
+
+def halve(optimizer):
+    optimizer.param_groups[0]["lr"] /= 2
+
+
+def expected():
+    model, plain = build()
+    for _ in range(3):
+        step(model, plain)
+        step(model, plain)
+        halve(plain)
+    return model(IDS).detach()
+
+
+@placed
+def test_a_restart_keeps_a_rate_that_the_loop_has_set(cluster, name, dense):
+    options = {"name": name, "run": "a", "dense": dense}
+    for fails_at in 3, 5, None:
+        model, plain = build()
+        with (
+            contextlib.suppress(ZeroDivisionError),
+            remote.distribute(model, plain, cluster, **options) as run,
+        ):
+            found = train(model, run, lambda run=run: halve(run), fails_at)
+    torch.testing.assert_close(found, expected())
+
+
+@placed
+def test_a_restart_refuses_a_scheduler_that_was_not_saved(cluster, name, dense):
+    def attempt(fails_at=None, is_passed=False):
+        model, plain = build()
+        scheduler = torch.optim.lr_scheduler.LambdaLR(plain, lambda x: 0.5**x)
+        options = {"name": name, "run": "a", "dense": dense}
+        if is_passed:
+            options |= {"scheduler": scheduler, "existing": "adapt"}
+        with remote.distribute(model, plain, cluster, **options) as run:
+            while is_passed and scheduler.last_epoch < run.epoch:
+                scheduler.step()
+            return train(model, run, scheduler.step, fails_at)
+
+    with pytest.raises(ZeroDivisionError):
+        attempt(fails_at=3)
+    with pytest.raises(paramo.InvalidArgument, match="as scheduler="):
+        attempt()
+    torch.testing.assert_close(attempt(is_passed=True), expected())
+
+
+def test_a_step_after_a_reset_names_the_remedy(address, cluster, name):
+    model, plain = build()
+    old = remote.distribute(model, plain, cluster, name=name)
+    with pytest.raises(paramo.NotFound, match="of the latest start"), old:
+        step(model, old)
+        model(IDS).sum().backward()
+        with paramo.connect(address) as other:
+            new = build()
+            options = {"name": name, "existing": "reset"}
+            with remote.distribute(*new, other, **options) as run:
+                step(new[0], run)
+        old.step()
+
+
+@pytest.mark.parametrize(
+    "other", [{"width": 3}, {"kind": torch.optim.Adagrad}], ids=["dim", "rule"]
+)
+def test_parallel_trials_of_one_name_get_the_remedy(address, name, other):
+    models = build(), build(**other)
+    with (
+        pytest.raises(paramo.ParamoError, match="own name=|another name="),
+        contextlib.ExitStack() as stack,
+    ):
+        runs = []
+        for model in models:
+            own = stack.enter_context(paramo.connect(address))
+            run = remote.distribute(*model, own, name=name)
+            runs.append(stack.enter_context(run))
+        for (model, _), run in zip(models, runs, strict=True):
+            step(model, run)
