@@ -181,11 +181,12 @@ class WholeData {
   absl::Status FindTrainedTestRows(size_t train_blocks,
                                    const DistinctHashes& sample) {
     for (size_t b = 0; b < train_blocks; ++b) first_test_row_ += split_.rows(b);
-    PARAMO_ASSIGN_OR_RETURN(TestOverlap overlap,
-                            CompareTestRows(identities_, first_test_row_));
+    std::vector<uint64_t>& known = split_.trained_tests();
     PARAMO_ASSIGN_OR_RETURN(
-        is_trained_,
-        ChooseTrainedTestRows(std::move(overlap), sample, format_));
+        const TestOverlap overlap,
+        CompareTestRows(identities_, first_test_row_, known));
+    PARAMO_ASSIGN_OR_RETURN(
+        is_trained_, ChooseTrainedTestRows(overlap, sample, format_, known));
     return absl::OkStatus();
   }
 

@@ -143,14 +143,17 @@ absl::StatusOr<TrainingSummary> ExtendSummary(const ClassifierData& data,
                                               const RowSource& rows,
                                               const Evaluation& evaluation) {
   const TrainingSummary& prior = PriorOf(data);
-  if (data.files.mode == RunFiles::Mode::kRepeat) {
-    return TrainingSummary{
-        prior.files, prior.sample, prior.totals, {}, data.files.orders};
-  }
   TrainingSummary next;
+  next.orders = data.files.orders;
+  next.trained_tests = data.files.trained_tests;
+  if (data.files.mode == RunFiles::Mode::kRepeat) {
+    next.files = prior.files;
+    next.sample = prior.sample;
+    next.totals = prior.totals;
+    return next;
+  }
   next.files = data.files.files;
   next.sample = data.files.sample.smallest;
-  next.orders = data.files.orders;
   if (data.l2 == 0) return next;
 
   PARAMO_ASSIGN_OR_RETURN(const auto bias, rows(kBiasTable, {0}));

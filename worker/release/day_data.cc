@@ -18,6 +18,7 @@
 #include "worker/data/files/block_prefetch.h"
 #include "worker/data/phase_progress.h"
 #include "worker/data/split/row_hashes.h"
+#include "worker/data/split/test_matches.h"
 #include "worker/job/job_columns.h"
 
 namespace paramo {
@@ -73,8 +74,10 @@ struct DayTotals {
   uint64_t rows = 0;
   std::vector<uint64_t> digests;  // by selection
   std::vector<uint64_t> files;
-  std::vector<uint64_t> filled;        // by field
-  std::vector<BinnedMoments> numbers;  // by field
+  std::vector<uint64_t> filled;         // by field
+  std::vector<BinnedMoments> numbers;   // by field
+  RowIdentities* identities = nullptr;  // if set, gets all rows
+  DistinctHashes sample;                // of those rows, with their labels
   PhaseProgress progress{"identifying the day"};
 };
 
@@ -87,11 +90,14 @@ class DayPiece final : public ExamplePiece {
     digests_.assign(totals_.selections.size(), 0);
     filled_.assign(totals_.described, 0);
     numbers_.clear();
+    hashes_.clear();
   }
 
   void Add(const Example& example) override {
     ++rows_;
-    file_ += totals_.hasher.Hash(example).labelled;
+    const RowHash row = totals_.hasher.Hash(example);
+    file_ += row.labelled;
+    if (totals_.identities != nullptr) hashes_.push_back(row);
     const uint64_t id = example.id.empty() ? 0 : CategoryKey(0, example.id);
     const uint64_t rest = Mix64(Mix64(HashLabel(example.label) + id) +
                                 HashNumber(example.weight));
@@ -115,6 +121,10 @@ class DayPiece final : public ExamplePiece {
     for (size_t f = 0; f < filled_.size(); ++f) totals_.filled[f] += filled_[f];
     for (const auto& [field, value] : numbers_) {
       totals_.numbers[field].Add(value);
+    }
+    for (const RowHash& row : hashes_) {
+      totals_.sample.Add(row.labelled);
+      PARAMO_RETURN_IF_ERROR(totals_.identities->Append(row));
     }
     return totals_.progress.Advance(totals_.rows);
   }
@@ -157,6 +167,7 @@ class DayPiece final : public ExamplePiece {
   std::vector<uint64_t> digests_;
   std::vector<uint64_t> filled_;
   std::vector<std::pair<uint32_t, float>> numbers_;
+  std::vector<RowHash> hashes_;
 };
 
 absl::Status CheckHasNoPipe(const std::vector<DataFile>& files) {
@@ -216,6 +227,32 @@ versions::ColumnFigures FiguresOfField(const DayTotals& totals, size_t field) {
   return {share, usual.count, usual.mean, usual.deviation()};
 }
 
+// `job` is prepared. `identities` may be null.
+absl::StatusOr<uint64_t> DigestFiles(const JobFile& job,
+                                     const std::string& pattern,
+                                     RowIdentities* identities) {
+  PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
+  PARAMO_RETURN_IF_ERROR(CheckHasNoPipe(files));
+  const ExampleFormat& format = job.example_format;
+  PARAMO_ASSIGN_OR_RETURN(const auto blocks,
+                          ListTestBlocks(pattern, format, UINT64_MAX));
+  DayTotals totals(format, {});
+  totals.identities = identities;
+  PARAMO_RETURN_IF_ERROR(ReadDayBlocks(blocks, job.threads, totals));
+  return totals.digests.front();
+}
+
+absl::Status CompareWithReference(const JobFile& job, const DayTotals& day,
+                                  DayData& data) {
+  PARAMO_ASSIGN_OR_RETURN(
+      data.reference_digest,
+      DigestFiles(job, job.release.reference, day.identities));
+  PARAMO_ASSIGN_OR_RETURN(const TestOverlap overlap,
+                          CompareTestRows(*day.identities, day.rows, {}));
+  data.has_reference_rows = HasTrainedTestRows(overlap, day.sample, day.format);
+  return absl::OkStatus();
+}
+
 }  // namespace
 
 absl::StatusOr<DayData> ReadDayData(JobFile job, const ColumnSets& earlier) {
@@ -226,6 +263,8 @@ absl::StatusOr<DayData> ReadDayData(JobFile job, const ColumnSets& earlier) {
   PARAMO_ASSIGN_OR_RETURN(const auto blocks,
                           DivideIntoBlocks(files, format, UINT64_MAX));
   DayTotals totals(format, earlier);
+  RowIdentities identities(job.cache_dir);
+  if (!job.release.reference.empty()) totals.identities = &identities;
   PARAMO_RETURN_IF_ERROR(ReadDayBlocks(blocks, job.threads, totals));
   DayData data;
   data.digest = totals.digests.front();
@@ -236,6 +275,10 @@ absl::StatusOr<DayData> ReadDayData(JobFile job, const ColumnSets& earlier) {
   for (size_t field = 0; field < totals.described; ++field) {
     data.columns[totals.names[field]] = FiguresOfField(totals, field);
   }
+  if (totals.identities != nullptr) {
+    PARAMO_RETURN_IF_ERROR(Annotate(CompareWithReference(job, totals, data),
+                                    "release.gate.reference"));
+  }
   return data;
 }
 
@@ -243,14 +286,7 @@ absl::StatusOr<uint64_t> DigestTestData(JobFile job, const ColumnSets& earlier,
                                         const std::string& pattern) {
   if (pattern.empty()) return 0;
   PARAMO_RETURN_IF_ERROR(PrepareToRead(earlier, job));
-  PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
-  PARAMO_RETURN_IF_ERROR(CheckHasNoPipe(files));
-  const ExampleFormat& format = job.example_format;
-  PARAMO_ASSIGN_OR_RETURN(const auto blocks,
-                          ListTestBlocks(pattern, format, UINT64_MAX));
-  DayTotals totals(format, {});
-  PARAMO_RETURN_IF_ERROR(ReadDayBlocks(blocks, job.threads, totals));
-  return totals.digests.front();
+  return DigestFiles(job, pattern, nullptr);
 }
 
 }  // namespace paramo

@@ -25,12 +25,14 @@ struct DayData {
   std::set<uint64_t> digests;
   std::vector<uint64_t> files;  // as in TrainingSummary, ascending
   std::map<std::string, versions::ColumnFigures> columns;
+  uint64_t reference_digest = 0;  // of release.gate.reference
+  bool has_reference_rows = false;
 };
 
 // `earlier` has the columns of the model's versions.
 // Errors: INVALID_ARGUMENT for a pipe; those of ExpandColumnPatterns,
 //         FindTrainingFiles, DivideIntoBlocks and ReadBlock
-// Cost:   parses all files once, and keeps no row
+// Cost:   parses all files once; with a reference, 16 bytes of disk a row
 absl::StatusOr<DayData> ReadDayData(JobFile job, const ColumnSets& earlier);
 
 // The same for test files. Returns only the digest.

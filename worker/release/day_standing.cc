@@ -17,8 +17,7 @@
 namespace paramo {
 namespace {
 
-absl::Status CheckReferenceIsHeldOut(const JobFile& job, uint64_t day_digest,
-                                     uint64_t reference_digest) {
+absl::Status CheckReferenceIsHeldOut(const JobFile& job, const DayData& day) {
   if (job.release.reference.empty()) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const auto trained,
                           FindTrainingFiles(job.data_file, job.test_file));
@@ -26,13 +25,14 @@ absl::Status CheckReferenceIsHeldOut(const JobFile& job, uint64_t day_digest,
   const auto is_other = [&others](const DataFile& file) {
     return std::ranges::contains(*others, file.path, &DataFile::path);
   };
-  if (day_digest != reference_digest && others.ok() &&
-      std::ranges::all_of(trained, is_other)) {
+  if (day.digest != day.reference_digest && !day.has_reference_rows &&
+      others.ok() && std::ranges::all_of(trained, is_other)) {
     return absl::OkStatus();
   }
   return absl::InvalidArgumentError(
-      "data.file includes the rows of release.gate.reference, which must never "
-      "be trained; keep that file apart");
+      "data.file includes rows of release.gate.reference, which must never "
+      "be trained; keep those rows apart. If they only look alike, set "
+      "data.id");
 }
 
 // A model lists its files. That tells the parts of a day, and the days of
@@ -261,14 +261,11 @@ absl::StatusOr<DayInput> IdentifyDay(const versions::Registry& registry,
   input.is_accepted = job.release.accepted_day == input.day.Label();
   PARAMO_ASSIGN_OR_RETURN(const uint64_t test,
                           DigestTestData(job, earlier, job.test_file));
-  const auto reference = DigestTestData(job, earlier, job.release.reference);
-  PARAMO_RETURN_IF_ERROR(
-      Annotate(reference.status(), "release.gate.reference"));
-  PARAMO_RETURN_IF_ERROR(
-      CheckReferenceIsHeldOut(job, input.data.digest, *reference));
+  PARAMO_RETURN_IF_ERROR(CheckReferenceIsHeldOut(job, input.data));
   const std::string text = job.text + "\n" + job.release.day;
   const uint64_t settings =
-      Mix64(Mix64(HashBytes64(text.data(), text.size()) + test) + *reference);
+      Mix64(Mix64(HashBytes64(text.data(), text.size()) + test) +
+            input.data.reference_digest);
   input.fingerprint = Mix64(Mix64(input.day.rows) + settings);
   return input;
 }

@@ -117,6 +117,32 @@ def test_ids_that_an_earlier_run_trained_are_refused():
     assert "in the data of earlier runs, with the same id" in log
 
 
+@pytest.mark.parametrize(("data", "workers"), [({"id": "row"}, 1), ({}, 2)])
+def test_later_runs_leave_out_the_same_test_rows(address, name, data, workers):
+    fresh, *days = (make_rows(seed, 4000) for seed in range(4))
+    test = [fresh[:200], days[0][: 2 if data else 100]]
+    for day in days:
+        write(day, test, data, job=name, workers=workers)
+        log = train_on_cluster(address, workers)
+        assert count_held_out(log) == 200
+        check_figures(log, pd.concat(test))
+
+
+@pytest.mark.parametrize(("data", "trained"), [({"id": "row"}, 1), ({}, 100)])
+def test_a_day_with_rows_of_the_reference_is_refused(
+    address, name, data, trained
+):
+    day, fresh = make_rows(0, 4000), make_rows(1, 200)
+    day.to_csv("a.csv", index=False)
+    pd.concat([fresh, day[:trained]]).to_csv("checked.csv", index=False)
+    release = {"store": "store", "gate": {"reference": "checked.csv"}}
+    write_job(data | {"file": "a.csv"}, job=name, release=release)
+    log = run(JOB, f"--address={address}", status=1)[1]
+    assert "data.file includes rows of release.gate.reference" in log
+    fresh.to_csv("checked.csv", index=False)
+    run(JOB, f"--address={address}")
+
+
 def test_equal_features_with_other_labels_stay_in_the_test_file():
     timetable = make_rows(0, 1000)
     write(timetable, [timetable.assign(y=make_rows(1, 1000).y)], {})

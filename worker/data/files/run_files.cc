@@ -75,6 +75,7 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
                        absl::Span<const DataBlock> blocks, size_t train_blocks,
                        absl::Span<const BlockRows> rows, bool distinct) {
   RunFiles run;
+  if (format.earlier) run.trained_tests = format.earlier->summary.trained_tests;
   std::map<uint64_t, std::string> training;
   for (size_t first = 0, end = 0; first < blocks.size(); first = end) {
     uint64_t file = 0;

@@ -31,6 +31,7 @@ struct RunFiles {
   std::vector<uint64_t> files;
   DistinctHashes sample;
   std::vector<TrainingSummary::Order> orders;  // set by RowSplit
+  std::vector<uint64_t> trained_tests;  // updated by ChooseTrainedTestRows
   absl::Status refusal;  // why the run must not train on these files
 };
 

@@ -131,9 +131,11 @@ absl::StatusOr<LabelledData> SharedData::Survey(
   PARAMO_ASSIGN_OR_RETURN(records,
                           exchange.gather(SurveyTopic::kSummary, summarize));
   PARAMO_RETURN_IF_ERROR(FetchProfiles(exchange));
-  PARAMO_ASSIGN_OR_RETURN(TestOverlap overlap, matches.FetchOverlap());
+  std::vector<uint64_t>& known = split_.trained_tests();
+  PARAMO_ASSIGN_OR_RETURN(const TestOverlap overlap,
+                          matches.FetchOverlap(known));
   PARAMO_ASSIGN_OR_RETURN(
-      is_trained_, ChooseTrainedTestRows(std::move(overlap), sample, format_));
+      is_trained_, ChooseTrainedTestRows(overlap, sample, format_, known));
   get_ = exchange.get;
   return MergeSummaries(records);
 }

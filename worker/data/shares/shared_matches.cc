@@ -35,7 +35,8 @@ absl::Status SharedMatches::PublishMatches(size_t share) {
   return Put(SurveyTopic::kTestMatches, share, matches.marks());
 }
 
-absl::StatusOr<TestOverlap> SharedMatches::FetchOverlap() {
+absl::StatusOr<TestOverlap> SharedMatches::FetchOverlap(
+    std::span<const uint64_t> known) {
   TestOverlap overlap;
   PARAMO_RETURN_IF_ERROR(FetchTestRows());
   if (!test_.has_value()) return overlap;
@@ -46,7 +47,7 @@ absl::StatusOr<TestOverlap> SharedMatches::FetchOverlap() {
     if (!marks.has_value()) return overlap;
     PARAMO_RETURN_IF_ERROR(matches.Merge(*marks));
   }
-  matches.AppendTo(overlap);
+  matches.AppendTo(overlap, known);
   return overlap;
 }
 

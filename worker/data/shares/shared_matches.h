@@ -5,6 +5,7 @@
 #include <functional>
 #include <map>
 #include <optional>
+#include <span>
 #include <string>
 #include <utility>
 #include <vector>
@@ -33,7 +34,7 @@ class SharedMatches {
 
   // The test rows are in the order of the held-out examples. There are none if
   // a worker of release 0.11.0 has surveyed a share.
-  absl::StatusOr<TestOverlap> FetchOverlap();
+  absl::StatusOr<TestOverlap> FetchOverlap(std::span<const uint64_t> known);
 
  private:
   bool has_test_file() const {

@@ -31,6 +31,7 @@ class RowSplit {
 
   uint64_t rows(size_t block) const { return rows_[block].totals.rows; }
   const RunFiles& files() const { return files_; }
+  std::vector<uint64_t>& trained_tests() { return files_.trained_tests; }
   // INVALID_ARGUMENT if the run must not train on this data.
   const absl::Status& refusal() const { return refusal_; }
   // The rule for the model to record. It is kUndecided once any run of the

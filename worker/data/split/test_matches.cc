@@ -30,9 +30,8 @@ constexpr unsigned kCopyMark = 2;
 
 unsigned ShiftOfMark(size_t row) { return row % kRowsPerByte * 2; }
 
-// Whether the equal rows are trained rows, and not other events that look like
-// them. No chance means that ids tell all rows apart. `equal_share` also counts
-// the rows with another label.
+// No chance means that ids tell all rows apart. `equal_share` also counts the
+// rows with another label.
 bool AreTrainedRows(const RowOverlap& copies, double equal_share,
                     double chance) {
   if (chance == 0) return equal_share > 0;
@@ -133,7 +132,8 @@ absl::Status TestMatches::Merge(absl::string_view marks) {
   return absl::OkStatus();
 }
 
-void TestMatches::AppendTo(TestOverlap& overlap) const {
+void TestMatches::AppendTo(TestOverlap& overlap,
+                           std::span<const uint64_t> known) const {
   absl::flat_hash_map<uint64_t, int> counts;
   std::optional<uint64_t> other_label;  // the latest one unlike the row's own
   for (size_t i = 0; i < test_.size(); ++i) {
@@ -144,6 +144,9 @@ void TestMatches::AppendTo(TestOverlap& overlap) const {
     const unsigned mark =
         static_cast<uint8_t>(marks_[i / kRowsPerByte]) >> ShiftOfMark(i);
     overlap.is_equal.push_back((mark & kEqualMark) != 0);
+    overlap.values.push_back(row.values);
+    overlap.is_known.push_back(std::ranges::binary_search(known, row.values));
+    if (overlap.is_known.back()) continue;
     if ((mark & kEqualMark) == 0) {
       overlap.rest.Add(row.labelled());
       if (other_label) {
@@ -158,53 +161,67 @@ void TestMatches::AppendTo(TestOverlap& overlap) const {
 }
 
 absl::StatusOr<TestOverlap> CompareTestRows(const RowIdentities& rows,
-                                            uint64_t training_rows) {
+                                            uint64_t training_rows,
+                                            std::span<const uint64_t> known) {
   TestOverlap overlap;
   for (uint64_t at = training_rows; at < rows.size(); at += kTestRowsPerPass) {
     const RowRange part = {at, std::min(kTestRowsPerPass, rows.size() - at)};
     PARAMO_ASSIGN_OR_RETURN(auto test, rows.Read(part));
     TestMatches matches(std::move(test));
     PARAMO_RETURN_IF_ERROR(matches.Compare(rows, {{0, training_rows}}));
-    matches.AppendTo(overlap);
+    matches.AppendTo(overlap, known);
   }
   return overlap;
 }
 
-absl::StatusOr<std::vector<bool>> ChooseTrainedTestRows(
-    TestOverlap overlap, const DistinctHashes& training,
-    const ExampleFormat& format) {
+bool HasTrainedTestRows(const TestOverlap& overlap,
+                        const DistinctHashes& training,
+                        const ExampleFormat& format) {
   const RowOverlap& copies = overlap.copies;
-  if (copies.compared == 0) return std::vector<bool>();
-  const double chance = EstimateChance(training, format);
-  const bool has_trained =
-      AreTrainedRows(copies, overlap.equal / copies.compared, chance);
+  return copies.compared > 0 &&
+         AreTrainedRows(copies, overlap.equal / copies.compared,
+                        EstimateChance(training, format));
+}
+
+absl::StatusOr<std::vector<bool>> ChooseTrainedTestRows(
+    const TestOverlap& overlap, const DistinctHashes& training,
+    const ExampleFormat& format, std::vector<uint64_t>& trained_tests) {
+  const size_t rows = overlap.values.size();
+  if (rows == 0) return std::vector<bool>();
+  const RowOverlap& copies = overlap.copies;
+  const bool has_trained = HasTrainedTestRows(overlap, training, format);
   if (format.has_first_layout) {  // such a job ends as it began
     if (has_trained) {
       LogWarning("test rows are trained, which inflates the held-out figures");
     }
     return std::vector<bool>();
   }
+  // Leaving out only the copies would keep the rows with the opposite label.
+  std::vector<bool> is_trained = overlap.is_known;
+  trained_tests.clear();
+  for (size_t row = 0; row < rows; ++row) {
+    if (has_trained && overlap.is_equal[row]) is_trained[row] = true;
+    if (is_trained[row]) trained_tests.push_back(overlap.values[row]);
+  }
+  std::ranges::sort(trained_tests);
   // If this run shows that events recur, they do so in earlier runs as well.
-  if (has_trained || !copies.Exceeds(chance)) {
+  if (has_trained || !copies.Exceeds(EstimateChance(training, format))) {
     PARAMO_ASSIGN_OR_RETURN(const bool has_earlier,
                             HasEarlierTestRows(overlap, training, format));
-    if (has_earlier) return std::vector<bool>(overlap.is_equal.size(), true);
+    if (has_earlier) return std::vector<bool>(rows, true);
   }
-  if (!has_trained) {
-    if (copies.found > 0) {
-      LogInfo(
-          "%.0f of %.0f compared test rows equal a training row, which chance "
-          "can explain; only data.id tells such rows from copies",
-          copies.found, copies.compared);
-    }
-    return std::vector<bool>();
+  if (!has_trained && copies.found > 0) {
+    LogInfo(
+        "%.0f of %.0f compared test rows equal a training row, which chance "
+        "can explain; only data.id tells such rows from copies",
+        copies.found, copies.compared);
   }
-  // Leaving out only the copies would keep the rows with the opposite label.
+  if (trained_tests.empty()) return std::vector<bool>();
   LogWarning(
       "%d of %d test rows are also in the training data, so the evaluation "
       "leaves them out",
-      std::ranges::count(overlap.is_equal, true), overlap.is_equal.size());
-  return std::move(overlap.is_equal);
+      trained_tests.size(), rows);
+  return is_trained;
 }
 
 }  // namespace paramo

@@ -1,8 +1,10 @@
-// Compares the rows of a test file with all training rows of a run, and with a
-// sample of earlier runs, so that the evaluation can leave out trained rows.
+// Compares the rows of a test file with all training rows of a run, with the
+// test rows that earlier runs found trained, and with a sample of those runs,
+// so that the evaluation can leave out trained rows.
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -43,11 +45,14 @@ class RowIdentities {
 };
 
 // What the training rows have in common with all test rows. As in a RowOverlap,
-// no row counts more than twice.
+// no row counts more than twice. Known rows do not count.
 struct TestOverlap {
-  RowOverlap copies;           // equal in their id, features and label
-  double equal = 0;            // whatever their label is
-  std::vector<bool> is_equal;  // by test row
+  RowOverlap copies;  // equal in their id, features and label
+  double equal = 0;   // whatever their label is
+  // By test row.
+  std::vector<uint64_t> values;  // of its RowIdentity
+  std::vector<bool> is_equal;
+  std::vector<bool> is_known;  // an earlier run found it trained
   // The test rows that equal no training row, and the same with other labels.
   DistinctHashes rest;
   DistinctHashes relabelled;
@@ -68,7 +73,8 @@ class TestMatches {
   // Errors: DATA_LOSS if their size differs.
   absl::Status Merge(absl::string_view marks);
 
-  void AppendTo(TestOverlap& overlap) const;
+  // `known` is TrainingSummary::trained_tests.
+  void AppendTo(TestOverlap& overlap, std::span<const uint64_t> known) const;
 
  private:
   std::vector<RowIdentity> test_;
@@ -78,14 +84,21 @@ class TestMatches {
 // `rows` has the training rows, and then the test rows.
 // Errors: those of TestMatches::Compare.
 absl::StatusOr<TestOverlap> CompareTestRows(const RowIdentities& rows,
-                                            uint64_t training_rows);
+                                            uint64_t training_rows,
+                                            std::span<const uint64_t> known);
+
+// Whether the equal rows are trained rows, and not other events that look like
+// them. `training` is a sample of the run's labelled rows.
+bool HasTrainedTestRows(const TestOverlap& overlap,
+                        const DistinctHashes& training,
+                        const ExampleFormat& format);
 
 // Returns a flag for each test row that the evaluation must leave out, or no
-// flags if all rows stay. `training` is a sample of the run's labelled rows.
-// Logs the result.
+// flags if all rows stay. Logs the result, and lists the trained test rows in
+// `trained_tests` if there is a test file.
 // Errors: INVALID_ARGUMENT if an earlier run has trained test rows with ids.
 absl::StatusOr<std::vector<bool>> ChooseTrainedTestRows(
-    TestOverlap overlap, const DistinctHashes& training,
-    const ExampleFormat& format);
+    const TestOverlap& overlap, const DistinctHashes& training,
+    const ExampleFormat& format, std::vector<uint64_t>& trained_tests);
 
 }  // namespace paramo

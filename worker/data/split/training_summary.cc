@@ -22,11 +22,13 @@ std::string EncodeTrainingSummary(const TrainingSummary& summary) {
   record_bytes::PutList(summary.files, bytes);
   record_bytes::PutList(summary.sample, bytes);
   // A summary whose uses are in the tags may end before the list.
-  if (summary.totals.examples == 0 || !summary.keys.empty() ||
-      !summary.orders.empty()) {
+  const bool has_tests = !summary.trained_tests.empty();
+  const bool has_orders = has_tests || !summary.orders.empty();
+  if (summary.totals.examples == 0 || !summary.keys.empty() || has_orders) {
     record_bytes::PutList(summary.keys, bytes);
   }
-  if (!summary.orders.empty()) record_bytes::PutList(summary.orders, bytes);
+  if (has_orders) record_bytes::PutList(summary.orders, bytes);
+  if (has_tests) record_bytes::PutList(summary.trained_tests, bytes);
   return bytes;
 }
 
@@ -40,7 +42,8 @@ absl::StatusOr<TrainingSummary> DecodeTrainingSummary(absl::string_view bytes) {
       record_bytes::TakeList(bytes, summary.sample) &&
       ((bytes.empty() && totals.examples > 0) ||
        record_bytes::TakeList(bytes, summary.keys)) &&
-      (bytes.empty() || record_bytes::TakeList(bytes, summary.orders));
+      (bytes.empty() || record_bytes::TakeList(bytes, summary.orders)) &&
+      (bytes.empty() || record_bytes::TakeList(bytes, summary.trained_tests));
   const auto valid = [](const TrainingSummary::Key& key) {
     return key.uses >= 0 && std::isfinite(key.uses + key.weight);
   };
@@ -48,6 +51,7 @@ absl::StatusOr<TrainingSummary> DecodeTrainingSummary(absl::string_view bytes) {
       std::isfinite(totals.examples + totals.curvature + totals.bias) &&
       std::ranges::is_sorted(summary.files) &&
       std::ranges::is_sorted(summary.sample) &&
+      std::ranges::is_sorted(summary.trained_tests) &&
       std::ranges::is_sorted(summary.keys, {}, &TrainingSummary::Key::key) &&
       std::ranges::all_of(summary.keys, valid)) {
     return summary;

@@ -39,6 +39,8 @@ struct TrainingSummary {
   // Ascending. A cluster stores the uses as the tags of its rows instead.
   std::vector<Key> keys;
   std::vector<Order> orders = {};  // ascending by file
+  // RowHash::values of the trained rows in the last test file; ascending.
+  std::vector<uint64_t> trained_tests = {};
 };
 
 struct EarlierTraining {

@@ -42,9 +42,14 @@ void WarnOfMissingRecords(const JobFile& job) {
 void ForgetListedKeys(ExampleFormat& format) {
   if (format.earlier == nullptr) return;
   const auto& [labels, summary] = *format.earlier;
-  format.earlier = std::make_shared<EarlierTraining>(EarlierTraining{
-      labels,
-      {summary.files, summary.sample, summary.totals, {}, summary.orders}});
+  format.earlier = std::make_shared<EarlierTraining>(
+      EarlierTraining{labels,
+                      {summary.files,
+                       summary.sample,
+                       summary.totals,
+                       {},
+                       summary.orders,
+                       summary.trained_tests}});
 }
 
 }  // namespace
