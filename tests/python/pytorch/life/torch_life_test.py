@@ -46,7 +46,6 @@ SETTINGS = [
 # The machine checks the results that these warn about.
 EXPECTED_WARNINGS = pytest.mark.filterwarnings(
     "ignore:.*but the tables may have others",
-    "ignore:.*so it keeps the program's values",
     "ignore:running statistics differ between workers",
     "ignore:run .* took no step, so it stays unfinished",
     "ignore:.* holds a NaN",

@@ -12,7 +12,6 @@ from paramo.torch.external.team import RankTeam
 from paramo.torch.messages import invalid
 from paramo.torch.model import values
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.model.parts import fits
 from paramo.torch.run.save_facts import Outcome, Peers
 from paramo.torch.run.save_plan import NO_LAYERS
 from paramo.torch.tensor import samples, sharded
@@ -42,14 +41,15 @@ class DenseValues:
         self._model.values.load_extra(self._model.parts)
         for name, tensor in self._tensors().items():
             whole = values.read(self._model.store, {}, [name]).get(name)
-            if whole is None or not fits(whole.shape, tensor):
-                missing.append(name)
             if whole is None:
+                missing.append(name)
                 continue
+            entry = self._model.entries.get(name)
+            values.check_shape(name, tensor, whole, entry)
             if sharded.is_sharded(tensor) and whole.shape == tensor.shape:
                 tensor.copy_(sharded.like(whole, tensor))
             else:
-                values.put(name, tensor, whole)
+                values.put(tensor, whole)
         return tuple(missing)
 
     @torch.no_grad()

@@ -116,7 +116,9 @@ class Adaptation:
         old = self._read(name)
         if old is None:
             return self._note("initialized", name)
-        if not fits(old.shape, tensor):
+        can_grow = model.dense != "allreduce"  # a group's shapes are fixed
+        is_grown = can_grow and values.may_have_grown(tensor, entry)
+        if not (fits(old.shape, tensor) or is_grown):
             change = f"{list(old.shape)} to {shape_of(tensor)}"
             if tensor in self._embeddings and old.shape[1:] == tensor.shape[1:]:
                 rows = tensor.detach().cpu().clone()

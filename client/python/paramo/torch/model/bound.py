@@ -355,6 +355,8 @@ class BoundModel:
             else:
                 kind = "parameter" if tensor in self.parts.names else "buffer"
                 new[name] = describe(tensor, kind, local)
+                if entry and entry.kind == kind == "buffer":
+                    new[name] = _with_first_shape(new[name], entry)
         new |= tensors
         for name, rows in self.parts.tables.items():
             new[name] = Entry(
@@ -411,6 +413,13 @@ class BoundModel:
         live |= {k for k, x in self.parts.tables.items() if x.table is not None}
         if outdated := live & self.store.versions().keys():
             self.store.write({f"{VALUE}{name}": None for name in outdated})
+
+
+def _with_first_shape(entry: Entry, old: Entry) -> Entry:
+    """A buffer may grow as it trains. Its entry keeps the shape that the
+    program builds, so that a resume can tell it from another buffer."""
+    is_known = None not in old.shape and not old.unused
+    return dataclasses.replace(entry, shape=old.shape) if is_known else entry
 
 
 def describe(

@@ -13,13 +13,14 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from paramo.errors import SchemaMismatch
 from paramo.internal import Link
 from paramo.model_state import assign
 from paramo.torch import private
-from paramo.torch.messages import warn
+from paramo.torch.messages import OTHER_TABLE
 from paramo.torch.model import non_finite
 from paramo.torch.model.manifest import Entry
-from paramo.torch.model.parts import Parts
+from paramo.torch.model.parts import Parts, fits, shape_of
 from paramo.torch.model.store import VALUE, ModelStore
 from paramo.torch.names import find_table
 
@@ -101,20 +102,35 @@ def _read(
     return found, {k for k, x in stored.items() if not non_finite.has_note(x)}
 
 
-def put(name: str, tensor: Any, values: Tensor) -> None:
-    """Copies a stored value into the program's tensor, if it fits."""
+def may_have_grown(tensor: Tensor, entry: Entry | None) -> bool:
+    """Whether the stored buffer had the program's shape before it trained. A
+    cache or an observer may have another one by now."""
+    return bool(entry and entry.kind == "buffer" and fits(entry.shape, tensor))
+
+
+def check_shape(
+    name: str, tensor: Tensor, values: Tensor, entry: Entry | None
+) -> None:
+    """Raises SchemaMismatch if a resume cannot take the stored value."""
+    if not (fits(values.shape, tensor) or may_have_grown(tensor, entry)):
+        raise SchemaMismatch(
+            f"{name} has shape {shape_of(tensor)}, but the cluster has "
+            f"{list(values.shape)}",
+            action="resume the model",
+            hint=OTHER_TABLE,
+        )
+
+
+def put(tensor: Any, values: Tensor) -> None:
+    """Gives the program's tensor a stored value, and that value's shape."""
     if nn.parameter.is_lazy(tensor):
         tensor.materialize(values.shape)
-    if tensor.shape == values.shape or tensor.numel() == values.numel() == 1:
-        if tensor.layout == torch.strided:
-            assign(tensor, values.reshape(tensor.shape))
-        else:
-            tensor.detach().copy_(values)
+    if not fits(values.shape, tensor):
+        tensor.data = values.to(tensor.device, tensor.dtype, copy=True)
+    elif tensor.layout == torch.strided:
+        assign(tensor, values.reshape(tensor.shape))
     else:
-        warn(
-            f"{name} has shape {list(tensor.shape)}, but the cluster has "
-            f"{list(values.shape)}, so it keeps the program's values"
-        )
+        tensor.detach().copy_(values)
 
 
 class Copy(NamedTuple):
@@ -145,9 +161,10 @@ class Values:
         found, unchecked = _read(self._store, entries, wanted)
         for name, values in found.items():
             tensor = parts.tensors[name]
+            check_shape(name, tensor, values, entries.get(name))
             if tensor.requires_grad and not nn.parameter.is_lazy(tensor):
                 self._displaced[tensor] = tensor.detach().cpu().clone()
-            put(name, tensor, values)
+            put(tensor, values)
             if tensor.shape != values.shape:
                 continue
             if name in unchecked and tensor.dtype == values.dtype:

@@ -13,7 +13,7 @@ from torch import Tensor, nn
 from paramo.torch import private
 from paramo.torch.messages import warn
 from paramo.torch.model import values
-from paramo.torch.model.parts import Parts
+from paramo.torch.model.parts import Parts, fits
 from paramo.torch.serving.binding import Weights
 from paramo.torch.serving.redirect import Attributes, Redirection
 from paramo.torch.tensor import transfer
@@ -193,8 +193,8 @@ class DenseValues:
     def _write(self, found: dict[str, Tensor]) -> None:
         for name, tensor in found.items():
             own = self._own[name]
-            is_lazy = nn.parameter.is_lazy(own)
-            values.put(name, own if is_lazy else own.data, tensor)
+            is_alike = fits(tensor.shape, own) and not nn.parameter.is_lazy(own)
+            values.put(own.data if is_alike else own, tensor)
 
     def _copies(self, found: dict[str, Tensor]) -> dict[int, Any]:
         """Returns tensors like the module's own, by the ids of those."""
@@ -202,7 +202,7 @@ class DenseValues:
         with torch.inference_mode(False):
             for name, tensor in self._upload(found).items():
                 own = self._own[name]
-                values.put(name, copy := torch.empty_like(own.data), tensor)
+                values.put(copy := torch.empty_like(own.data), tensor)
                 if isinstance(own, nn.Parameter):
                     copy = nn.Parameter(copy, own.requires_grad)
                 copies[id(own)] = copy
