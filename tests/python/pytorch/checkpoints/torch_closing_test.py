@@ -306,7 +306,7 @@ def test_a_worker_without_a_step_stores_no_load(cluster, address, name, capsys):
 @pytest.mark.parametrize("is_scheduled", [False, True])
 @pytest.mark.parametrize("ending", ["killed", "killed after a save", "failed"])
 def test_a_restart_says_if_its_count_of_steps_may_lag(
-    cluster, name, capsys, recwarn, is_scheduled, ending
+    cluster, name, capsys, is_scheduled, ending
 ):
     def train(steps):
         model = Net()
@@ -330,13 +330,13 @@ def test_a_restart_says_if_its_count_of_steps_may_lag(
     else:
         script.play("checkpoint" * (ending != "killed"))
         run.end(remote.open_runs.Reason.OUTAGE, paramo.Unavailable("killed"))
-    train(2).close()
-    text = "may have later steps"
-    said = capsys.readouterr().err.count(text)
-    warned = sum(text in str(x.message) for x in recwarn)
-    lags = ending == "killed"
-    assert said == (lags and not is_scheduled)
-    assert warned == (lags and is_scheduled)
+    (script := train(2)).close()
+    said = capsys.readouterr().err.count("may have later steps")
+    assert said == (ending == "killed" and not is_scheduled)
+    if is_scheduled:
+        assert script.optimizer.steps == 7
+        rate = script.optimizer.param_groups[0]["lr"]
+        assert rate == pytest.approx(0.1 * 0.9**7)
 
 
 def test_a_load_after_close_stays_local(cluster, address, name):

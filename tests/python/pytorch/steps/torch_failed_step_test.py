@@ -228,9 +228,8 @@ def test_a_restart_on_one_connection_waits_for_a_late_step(start, faults):
     run.optimizer._paramo_run.state.cluster.flush()
     with (run := start("a", seed=1)).optimizer:
         run.model.calls.fill_(3)  # a run in an outage makes no last save
-        with pytest.warns(UserWarning, match="later steps than the saved"):
-            run.train(WIDE[3:])
-        assert_weights(run.model, WIDE)
+        assert run.optimizer.steps == 3
+        assert_weights(run.train(WIDE[3:]).model, WIDE)
 
 
 def test_a_step_that_waits_too_long_for_a_peer_returns(address, name):

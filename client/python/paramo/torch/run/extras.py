@@ -73,10 +73,6 @@ class Extras:
         is_count = isinstance(epoch, int) and epoch >= 0
         return Course(steps, epoch, rate) if is_count else None
 
-    def follows_steps(self) -> bool:
-        """Returns whether the scheduler counts every step."""
-        return bool(self._line and self._line[1])
-
     def state(self, steps: int) -> dict[str, Any]:
         """Returns what a save encodes, without a copy."""
         return {

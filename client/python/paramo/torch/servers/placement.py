@@ -210,7 +210,7 @@ class OnServers(Placement):
 
     def before_step(self) -> None:
         self._startup.settle()
-        self._saves.report_lag(bool(self._state.decision.plan.facts.states))
+        self._saves.report_lag()
 
     def reduce(self, step: Step) -> tuple[Push, Verdict]:
         """Only prepares the push, because the servers average the gradients."""
@@ -232,7 +232,8 @@ class OnServers(Placement):
         tables.before_prediction = None
         self._saves.before_step()
         examples = 1 if step.examples is None else step.examples
-        return Push(examples, is_valid), PROCEED
+        receipts = () if self._shared.pushes else self._saves.receipts()
+        return Push(examples, is_valid, receipts=receipts), PROCEED
 
     def skip(self) -> None:
         self._is_in_flight = True

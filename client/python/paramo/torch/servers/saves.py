@@ -12,8 +12,8 @@ from torch import Tensor
 
 from paramo._core import fault_point, resumed_step
 from paramo.internal import Link
-from paramo.torch.data.receipts import recorded_steps
-from paramo.torch.messages import say, warn
+from paramo.torch.data.receipts import STEPS_KEY, Receipts, recorded_steps
+from paramo.torch.messages import say
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.spill import is_small
 from paramo.torch.model.statistics import FiniteStatistics
@@ -59,6 +59,7 @@ class Saves:
         self._extras_record = EXTRAS + ("first" if is_first else state.name)
         self.note = ScheduleNote(self._cluster, self._extras_record)
         self.statistics = FiniteStatistics(model.parts.tensors if model else {})
+        self._receipts: Receipts | None = None
         self._missed = 0
         self._are_extras_due = False
         self._is_clock_due = False  # the last save has another job's clock
@@ -121,27 +122,27 @@ class Saves:
         self._model.store.write({self._extras_record: data}, run=self._run())
         self._record_leader()
 
-    def report_lag(self, has_loaded_state: bool) -> None:
-        """Says once if the weights may have steps that the count lacks.
+    def report_lag(self) -> None:
+        """Says once if the weights may have steps that the count lacks."""
+        if self._may_lag:
+            self._may_lag = False
+            say(
+                "the last run has not saved its end, so the weights may have "
+                f"later steps than the saved count of {self._progress.steps}. "
+                "To count every step, pass sync=paramo.BSP(), or loop over "
+                "optimizer.batches"
+            )
 
-        Args:
-            has_loaded_state: the script restores the schedule itself.
-        """
-        if not self._may_lag:
-            return
-        self._may_lag = False
-        problem = (
-            "the last run has not saved its end, so the weights may have later "
-            f"steps than the saved count of {self._progress.steps}"
-        )
-        remedy = (
-            "To count every step, pass sync=paramo.BSP(), or loop over "
-            "optimizer.batches"
-        )
-        if self._extras.follows_steps() and not has_loaded_state:
-            warn(f"{problem}, and the scheduler then lags too. {remedy}")
-        else:
-            say(f"{problem}. {remedy}")
+    def receipts(self) -> list[Any]:
+        """Returns the parts with which a push counts its step. A scheduler
+        needs that count after a kill, unless a job's clock gives it."""
+        is_needed = self.is_first and "scheduler" in self._extras.objects
+        if not (is_needed and self._model) or Link(self._cluster).member:
+            return []
+        if self._receipts is None:
+            self._receipts = Receipts(self._cluster, self._model.name)
+        step = {STEPS_KEY: (0, self._progress.steps + 1)}
+        return self._receipts.part([], 0, self.note.take() | step)
 
     def before_step(self) -> None:
         """Saves the extras, which the loop has updated for the last step."""

@@ -32,11 +32,13 @@ class Push(NamedTuple):
         examples: the weight of the gradients in their round.
         has_gradients: otherwise the push only ends the step.
         counts: the step has trained its batches, or has skipped them for good.
+        receipts: the parts that count the step, unless a feed does so.
     """
 
     examples: int
     has_gradients: bool = True
     counts: bool = True
+    receipts: Sequence[Any] = ()
 
 
 class Pipeline:
@@ -120,7 +122,9 @@ class Pipeline:
         dense = self.dense
         pushes = self._shared.pushes
         self.steps.settle()  # a timeout must not leave the batch marked
-        receipts = pushes.before_push(self, push.counts) if pushes else []
+        receipts = list(push.receipts)
+        if pushes:
+            receipts = pushes.before_push(self, push.counts)
         overlaps = self.steps.staleness > 0
         call = _core.PendingStep(self._native, receipts, overlaps)
         examples = push.examples
