@@ -129,6 +129,18 @@ def test_a_refused_save_keeps_the_last_file(cluster, name, tmp_path, save):
         assert path.read_bytes() == saved
 
 
+def test_a_nested_state_is_not_saved_as_a_mixture(cluster, name):
+    model, plain = build()
+    with remote.distribute(model, plain, cluster, name=name) as optimizer:
+        parts = {"table": model[0].state_dict(), "dense": model[1].state_dict()}
+        torch.save(parts, io.BytesIO())
+        train(model, optimizer, IDS)
+        with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
+            torch.save(parts, io.BytesIO())
+        torch.save(parts["table"], io.BytesIO())
+        torch.save([parts["table"], model.state_dict()], io.BytesIO())
+
+
 def test_a_resume_outdates_only_the_early_state(cluster, name):
     model, plain = build()
     with remote.distribute(model, plain, cluster, name=name) as optimizer:

@@ -158,11 +158,10 @@ class SavedRows:
 
     def _expire(self, storages: set[Any]) -> None:
         """Applies the rule to these storages of `_fresh`."""
-        if not storages or (model := self._model()) is None:
+        if not storages or self._model() is None:
             return
         owners = {x: _fresh.pop(x)() or self for x in storages}
-        trained = (x for x in model.parameters() if x.requires_grad)
-        if not (dense := set(map(memory_of, trained)) - {None}):
+        if not (dense := self._dense_memory()):
             return
         for tensors in tensors_beside(storages, list(_copies)):
             if dense.isdisjoint(map(memory_of, tensors)):
@@ -173,6 +172,12 @@ class SavedRows:
                     vars(tensor)["was"] = type(tensor), owner
                     tensor.__class__ = _Stale
 
+    def _dense_memory(self) -> set[Any]:
+        """Returns the storages of the model's parameters that train."""
+        model = self._model()
+        parameters = () if model is None else model.parameters()
+        return {memory_of(x) for x in parameters if x.requires_grad} - {None}
+
     def _old_copy(self) -> str:
         return f"the model's state dict has an older copy of {self._name}"
 
@@ -182,12 +187,23 @@ def is_stale(entry: Any) -> bool:
     return isinstance(entry, _Stale)
 
 
-def check_usable(entry: Any) -> None:
-    """Raises InvalidArgument if this value of a state has old or no rows."""
-    if issubclass(type(entry), _Stale):
-        entry.refuse()
-    if issubclass(type(entry), Tensor | unsaved.Unsaved):
-        unsaved.check_saved(entry)
+def check_usable(entries: Collection[Any]) -> None:
+    """Takes all values of a nested state, which counts as one container.
+
+    Raises:
+        InvalidArgument: the state has old or no rows.
+    """
+    copies = set()
+    for entry in entries:
+        if issubclass(type(entry), _Stale):
+            entry.refuse()
+        if issubclass(type(entry), Tensor | unsaved.Unsaved):
+            unsaved.check_saved(entry)
+            copies.add(_find_copy(entry))
+    for owner in {x.owner for x in copies if x}:
+        is_old = _Copy(owner, owner._steps) not in copies
+        if is_old and owner._dense_memory() & set(map(memory_of, entries)):
+            raise invalid(owner._old_copy(), _GET_AGAIN)
 
 
 def _storages_of(owners: list[SavedRows]) -> set[Any]:

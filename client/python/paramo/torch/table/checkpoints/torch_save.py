@@ -18,8 +18,7 @@ def wrap() -> None:
     @functools.wraps(plain)
     def save(obj: Any, *args: Any, **kwargs: Any) -> Any:
         with contextlib.suppress(RecursionError):  # pickle allows a cycle
-            for entry in private.tree_leaves(obj):
-                saved_rows.check_usable(entry)
+            saved_rows.check_usable(private.tree_leaves(obj))
         return plain(obj, *args, **kwargs)
 
     replace_everywhere("save", plain, save)
