@@ -199,7 +199,10 @@ def test_a_loaded_state_applies_to_one_epoch(client, processes):
 
 
 @pytest.mark.parametrize("has_rank", [False, True])
-def test_a_joiner_needs_a_rank_for_its_share(address, has_rank, monkeypatch):
+@pytest.mark.parametrize("is_by_hand", [False, True])
+def test_a_joiner_needs_a_rank_for_its_share(
+    address, has_rank, is_by_hand, monkeypatch
+):
     monkeypatch.delenv("RANK", raising=False)
     is_training, name = threading.Event(), f"share{next(numbers)}"
     refusals = []
@@ -211,6 +214,9 @@ def test_a_joiner_needs_a_rank_for_its_share(address, has_rank, monkeypatch):
         model, optimizer = plain_model(cluster, name, "replicate", **options)
         data = range(10**6)
         sampler = DistributedSampler(data, 2, member, shuffle=False)
+        if is_by_hand:
+            assert optimizer.rank < optimizer.size  # as for a share
+            sampler = data[member::2]
         loader = DataLoader(data, sampler=sampler)
         try:
             with optimizer:

@@ -1,12 +1,14 @@
-"""A start continues the learning rate, or its error has a working remedy."""
+"""A start continues the run's state, or its error has a working remedy."""
 
 import contextlib
+import copy
 
 import paramo
 import pytest
 
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
+from support.replicas import in_threads  # noqa: E402
 from torch import nn  # noqa: E402
 
 pytestmark = pytest.mark.filterwarnings("ignore:Detected call of")
@@ -81,6 +83,105 @@ def test_a_restart_refuses_a_scheduler_that_was_not_saved(cluster, name, dense):
     with pytest.raises(paramo.InvalidArgument, match="as scheduler="):
         attempt()
     torch.testing.assert_close(attempt(is_passed=True), expected())
+
+
+def test_all_workers_refuse_a_scheduler_that_was_not_saved(address, name):
+    def work(cluster, _):
+        model, plain = build()
+        torch.optim.lr_scheduler.LambdaLR(plain, lambda x: 0.5**x)
+        options = {"name": name, "run": "a", "workers": 2, "dense": "allreduce"}
+        with (
+            pytest.raises((ZeroDivisionError, paramo.InvalidArgument)) as end,
+            remote.distribute(model, plain, cluster, **options) as run,
+        ):
+            step(model, run)
+            run.checkpoint()
+            raise ZeroDivisionError
+        return "as scheduler=" in str(end.value)
+
+    assert in_threads(address, 2, work) == [False] * 2
+    assert in_threads(address, 2, work) == [True] * 2
+
+
+@pytest.mark.parametrize("has_layers", [False, True])
+def test_an_external_restart_needs_only_dense_moments(
+    cluster, name, has_layers
+):
+    def attempt(**options):
+        model, plain = build(kind=torch.optim.Adagrad)
+        model[1].requires_grad_(has_layers)
+        options |= {"name": name, "run": "a", "dense": "external"}
+        with (
+            contextlib.suppress(ZeroDivisionError),
+            remote.distribute(model, plain, cluster, **options) as run,
+        ):
+            step(model, run)
+            run.checkpoint()
+            raise ZeroDivisionError
+        return run.steps
+
+    attempt()
+    if has_layers:
+        with pytest.raises(paramo.InvalidArgument, match="keep_tables=True"):
+            attempt()
+        with pytest.warns(match="moments start anew"):
+            assert attempt(keep_tables=True) == 2
+    else:
+        assert attempt() == 2
+
+
+@pytest.mark.parametrize("dense", ["servers", "external"])
+def test_a_buffer_resumes_with_the_shape_to_which_it_grew(cluster, name, dense):
+    def resume(existing, size=0):
+        model, plain = build()
+        model.register_buffer("seen", torch.zeros(size))
+        options = {"name": name, "dense": dense, "existing": existing}
+        with remote.distribute(model, plain, cluster, **options) as run:
+            model.seen = torch.cat([model.seen, torch.tensor([run.steps])])
+            step(model, run)
+        return model.seen.tolist()
+
+    for count, existing in enumerate([None, "resume", "adapt", "resume"], 1):
+        assert resume(existing) == list(range(count))
+    with pytest.raises(paramo.SchemaMismatch, match=r"seen has shape \[2\]"):
+        resume("resume", size=2)
+    assert resume("adapt", size=2) == [0, 0, 4]
+    assert resume("resume", size=2) == [0, 0, 4, 5]
+
+
+def test_a_hybrid_refuses_an_early_checkpoint_without_rows(cluster, name):
+    def make():
+        table = remote.Embedding(None, 2, cluster=cluster)
+        model = nn.Sequential(table, nn.Linear(2, 1))
+        return model, torch.optim.SGD(model.parameters(), 0.1)
+
+    def start(model, plain, name):
+        options = {"name": name, "run": "a", "dense": "allreduce"}
+        return remote.distribute(model, plain, cluster, **options)
+
+    model, plain = make()
+    with start(model, plain, f"{name}-source") as run:
+        step(model, run)
+        weights, state = copy.deepcopy((model.state_dict(), run.state_dict()))
+        layer = copy.deepcopy(model[1].state_dict())
+        step(model, run)
+        wanted = model(IDS).detach()
+
+    def attempt(loads):
+        model, plain = make()
+        model[1].load_state_dict(layer)
+        plain.load_state_dict(copy.deepcopy(state))
+        with start(model, plain, name) as run:
+            if loads:
+                model.load_state_dict(weights)
+                run.load_state_dict(state)
+            step(model, run)
+            return model(IDS).detach()
+
+    for _ in range(2):
+        with pytest.raises(paramo.FailedPrecondition, match="but table"):
+            attempt(loads=False)
+    torch.testing.assert_close(attempt(loads=True), wanted)
 
 
 def test_a_step_after_a_reset_names_the_remedy(address, cluster, name):

@@ -10,7 +10,7 @@ from paramo.torch.allreduce.saves import Save
 from paramo.torch.allreduce.team import GroupTeam
 from paramo.torch.data.position import PLACEMENT, Position
 from paramo.torch.data.stored import StoredKeeper
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import Phase
 from paramo.torch.names import positional_tensors
@@ -213,13 +213,14 @@ class Startup(StartPlacement):
         """Gives the tables their planned rows. If those rows may be of another
         step than the dense layers, it returns a description of that."""
         own = plan.facts.early.steps
+        has_layers = any(x.requires_grad for x in self._replica.parameters)
         if saved is None:
-            for rows in self._pipeline.tables.own_rows() if own else ():
-                if rows.local.staged is None and not rows.local.pending:
-                    warn(
-                        "the dense layers start from this worker's checkpoint "
-                        f"of step {own}, but {rows.name} does not, and may be "
-                        "from another step. Load it too, before distribute"
+            for rows in self._pipeline.tables.own_rows():
+                is_loaded = rows.local.staged is not None or rows.local.pending
+                if own and has_layers and not is_loaded:
+                    return (
+                        f"start from a checkpoint of step {own}, but table "
+                        f"{rows.name} does not"
                     )
             return None
         assert plan.facts.saved is not None
@@ -232,7 +233,6 @@ class Startup(StartPlacement):
                     rows.winner = Winner.LOCAL  # undoes `keep_rows`
             return None
         steps = max(own, saved.steps)
-        has_layers = any(x.requires_grad for x in self._replica.parameters)
         if tables == steps or not has_layers:
             return self._model.store.run().get(MIXED)
         found = "may have others" if tables is None else f"are at step {tables}"

@@ -116,20 +116,14 @@ class CountedLoader:
 
     def check_share(self, loader: Any, epoch: int) -> None:
         """Checks the loader of a worker that joins without a known rank."""
-        if self._rank is not None:
-            return
-        problem = (
-            f"this worker joins epoch {epoch} without $RANK or rank=, so a "
-            "loader that divides the data by rank may have a peer's share"
-        )
-        hint = (
-            "give it the rank of the worker that it replaces, or use a "
-            "paramo.torch.Sampler"
-        )
-        if getattr(loaders.index_sampler_of(loader), "num_replicas", 1) > 1:
-            raise invalid(problem, hint)
-        if self.may_be_share:
-            warn(f"{problem}; {hint}")
+        shares = getattr(loaders.index_sampler_of(loader), "num_replicas", 1)
+        if self._rank is None and (shares > 1 or self.may_be_share):
+            raise invalid(
+                f"this worker joins epoch {epoch} without $RANK or rank=, so a "
+                "loader that divides the data by rank may have a peer's share",
+                "give it the rank of the worker that it replaces, and divide "
+                "the data by that rank. Or use a paramo.torch.Sampler",
+            )
 
     def _check_length(self, length: int, is_late: bool) -> None:
         """A late worker may have a share that no peer has had."""

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from torch.optim import SGD
 
 from paramo._core import resumed_step
 from paramo.cluster import Cluster
@@ -416,9 +415,7 @@ class External(Placement):
         if not self._stopped.has_all_moments():
             moments = "the moments of the program's other optimizers"
             hint += ", or pass those optimizers in state="
-        elif not isinstance(state.optimizer, SGD) or any(
-            group["momentum"] for group in state.optimizer.param_groups
-        ):
+        elif self._stopped.needs_moments():
             moments = "the dense layers' moments"
         else:
             return

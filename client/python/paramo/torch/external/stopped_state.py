@@ -7,7 +7,7 @@ import zlib
 from typing import Any
 
 from torch import Tensor
-from torch.optim import Optimizer
+from torch.optim import SGD, Optimizer
 
 from paramo.torch.external.team import RankTeam
 from paramo.torch.model import sharded_state
@@ -117,9 +117,22 @@ class StoppedState:
 
     def has_all_moments(self) -> bool:
         """Whether `state=` has all the program's other optimizers."""
+        return not self._parameters_outside(self._optimizers())
+
+    def needs_moments(self) -> bool:
+        """Whether a dense parameter trains under more than plain SGD."""
+        plain: list[Optimizer] = [
+            x
+            for x in self._optimizers()
+            if isinstance(x, SGD)
+            and not any(group["momentum"] for group in x.param_groups)
+        ]
+        return bool(self._parameters_outside(plain))
+
+    def _optimizers(self) -> list[Optimizer]:
         extras = self._state.extras.values()
-        given = [x for x in extras if isinstance(x, Optimizer)]
-        return not self._parameters_outside([self._state.optimizer, *given])
+        given = (x for x in extras if isinstance(x, Optimizer))
+        return [self._state.optimizer, *given]
 
     def _parameters_outside(self, optimizers: list[Optimizer]) -> set[Tensor]:
         groups = (x for each in optimizers for x in each.param_groups)

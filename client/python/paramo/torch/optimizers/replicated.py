@@ -301,9 +301,10 @@ class ReplicatedOptimizer(RunOptimizer):
     def __repr__(self) -> str:
         """Lists the tables, if there are any."""
         names = self._paramo_run.pipeline.tables.names.values()
+        team = self._paramo_run.placement.team  # the properties note each read
         return (
             f"{type(self).__name__} {self.name!r} of "
-            f"{type(self.optimizer).__name__}: rank {self.rank} of {self.size} "
+            f"{type(self.optimizer).__name__}: rank {team.rank} of {team.size} "
             f"at step {self.steps}"
         ) + "".join(f"\n  table {x}" for x in names)
 

@@ -176,10 +176,8 @@ class RunRecorder:
         if not self._has_stepped:
             if model := self._state.model:  # it may have been wrapped since
                 foreign.check_model(model.module, model.dense)
-            has_trained = self.steps if self.label else self._first_step
-            if has_trained and not team().has_joined_late:  # peers set its rate
-                if self._state.decision.plan.facts.occasion in _CONTINUING:
-                    self.script.check_restart()
+            if self._is_restart() and not team().has_joined_late:
+                self.script.check_restart()  # a joiner's peers set its rate
             if self._state.model and team().size > 1:
                 check_shareable(self._state.model.module)
             with self._store.records.reusing():
@@ -244,6 +242,14 @@ class RunRecorder:
     def leave(self, has_ended: bool) -> None:
         self._state.decision.close()
         self._heartbeat.stop(has_ended and not self._state.cluster.closed)
+
+    def _is_restart(self) -> bool:
+        """Call it before the first step. In a group, only the leader of the
+        start knows the occasion, but all workers know the label's steps."""
+        if self.label:
+            return self.steps > 0
+        occasion = self._state.decision.plan.facts.occasion
+        return self._first_step > 0 and occasion in _CONTINUING
 
     def _check_unused(self) -> None:
         """Refuses to start a model anew that another process trains, as the

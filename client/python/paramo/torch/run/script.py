@@ -70,8 +70,9 @@ class Script:
                 "its optimizer has a scheduler that would start anew",
                 'pass that scheduler as scheduler=, with existing="adapt", and '
                 "then make up its steps, as in `while scheduler.last_epoch < "
-                "optimizer.epoch: scheduler.step()`. Or load a checkpoint of "
-                "the optimizer and the scheduler",
+                "optimizer.epoch: scheduler.step()`, or up to "
+                "optimizer.run_steps if it steps with each batch. Or load a "
+                "checkpoint of the optimizer and the scheduler",
             )
 
     def check_schedule(self) -> None:
