@@ -311,10 +311,11 @@ def test_a_restart_says_if_its_count_of_steps_may_lag(
     def train(steps):
         model = Net()
         plain = torch.optim.SGD(model.parameters(), 0.1)
-        scheduler = torch.optim.lr_scheduler.ExponentialLR(plain, 0.9)
-        options = {"scheduler": scheduler} if is_scheduled else {}
+        scheduler = None
+        if is_scheduled:
+            scheduler = torch.optim.lr_scheduler.ExponentialLR(plain, 0.9)
         optimizer = remote.distribute(
-            model, plain, cluster, name=name, run="a", **options
+            model, plain, cluster, name=name, run="a", scheduler=scheduler
         )
         script = Script(model, optimizer)
         for _ in range(steps):

@@ -149,6 +149,7 @@ def test_a_buffer_resumes_with_the_shape_to_which_it_grew(cluster, name, dense):
     assert resume("resume", size=2) == [0, 0, 4, 5]
 
 
+@pytest.mark.filterwarnings("ignore:.* has another seed")  # all keys train
 def test_a_hybrid_refuses_an_early_checkpoint_without_rows(cluster, name):
     def make():
         table = remote.Embedding(None, 2, cluster=cluster)

@@ -338,7 +338,7 @@ class Steps:
             and isinstance(error, (InvalidArgument, NotFound))
         )
         if pushes and is_passed and not pending.ack:
-            error.hint = "; ".join(filter(None, (error.hint, _LOST)))
+            error.message += f"; {_LOST}"
         elif error.applied in ("partly", "unknown"):
             times_out = isinstance(error, DeadlineExceeded) and not self.timeout
             hints = error.hint, _RESTART * bool(pushes), _LABEL * times_out
