@@ -106,6 +106,7 @@ class External(Placement):
         self.update = Update(state, state.model, self._team)
         self._job = table_name(f"{state.name}-job")
         self._has_dense = False  # of the tables' step, from the cluster
+        self._restarts = False  # only the leader's plan says so
         self._needs_checkpoint = True  # until the first step
         self._schedule: OwnSchedule | None = None  # until the next step
 
@@ -210,7 +211,8 @@ class External(Placement):
         registry(state.cluster).pushes = self._pace.pushes
         found = ranks.run_on(team.layout.leader, self._read_progress)
         progress = state.progress
-        progress.steps, progress.epoch, self._has_dense, token = found
+        progress.steps, progress.epoch, self._has_dense, token = found[:-1]
+        self._restarts = found[-1]
         self.role.starts.join(token)
         team.keeps_rows = options.keep_tables and state.progress.steps > 0
         saved = self._stopped.find() if self._has_dense else Saved(False, False)
@@ -394,14 +396,15 @@ class External(Placement):
         recorded = recorded_steps(self._state.cluster, self._model.name)[0]
         return resumed_step(self._model.store.run().get("step", 0), 0, recorded)
 
-    def _read_progress(self) -> tuple[int, int, bool, str]:
+    def _read_progress(self) -> tuple[int, int, bool, str, bool]:
         """Reads the progress in the new job, which follows all earlier
         rounds."""
         steps = self._stored_steps()
         epoch = self._pace.keeper.read().epoch
         has_dense = self._model.store.run().get("step") == steps
         self.role.starts.list_start()
-        return steps, epoch, has_dense, self.role.starts.start
+        restarts = self._state.decision.plan.restarts
+        return steps, epoch, has_dense, self.role.starts.start, restarts
 
     def _check_moments(self) -> None:
         """A restart must continue the dense layers' moments. Another run may
@@ -420,7 +423,7 @@ class External(Placement):
         else:
             return
         problem = f"{state.name!r} resumes at step {steps}, but {moments} "
-        if state.decision.plan.restarts and not self._options.keep_tables:
+        if self._restarts and not self._options.keep_tables:
             raise invalid(
                 f"{problem}would start anew",
                 f"{hint}. To go on without the moments, pass keep_tables=True",
