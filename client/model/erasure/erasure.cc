@@ -200,7 +200,6 @@ class Eraser {
   }
 
   void WarnOfOtherTables() {
-    if (scope_.keys.empty()) return;
     for (const std::string& table : FindWorkerJobTables(cluster_, scope_)) {
       result_.warnings.push_back(absl::StrCat(
           "table ", Printable(table),
@@ -208,6 +207,7 @@ class Eraser {
           table.ends_with(".use_lists") ? "finish the job, or drop that table"
                                         : "erase them there too"));
     }
+    if (scope_.keys.empty()) return;
     // Listed after the confirmation, which every later copy applies.
     const auto models = ListModels(cluster_);
     if (!models.ok()) {
