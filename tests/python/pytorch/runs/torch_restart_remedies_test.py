@@ -85,16 +85,31 @@ def test_a_restart_refuses_a_scheduler_that_was_not_saved(cluster, name, dense):
     torch.testing.assert_close(attempt(is_passed=True), expected())
 
 
+def test_a_script_may_advance_its_own_scheduler_on_the_servers(cluster, name):
+    for fails_at in 3, None:
+        model, plain = build()
+        with (
+            contextlib.suppress(ZeroDivisionError),
+            remote.distribute(model, plain, cluster, name=name, run="a") as run,
+        ):
+            scheduler = torch.optim.lr_scheduler.ExponentialLR(run, 0.5)
+            for _ in range(run.epoch):
+                scheduler.step()
+            found = train(model, run, scheduler.step, fails_at)
+    torch.testing.assert_close(found, expected())
+
+
 def test_all_workers_refuse_a_scheduler_that_was_not_saved(address, name):
     def work(cluster, _):
         model, plain = build()
-        torch.optim.lr_scheduler.LambdaLR(plain, lambda x: 0.5**x)
+        scheduler = torch.optim.lr_scheduler.LambdaLR(plain, lambda x: 0.5**x)
         options = {"name": name, "run": "a", "workers": 2, "dense": "allreduce"}
         with (
             pytest.raises((ZeroDivisionError, paramo.InvalidArgument)) as end,
             remote.distribute(model, plain, cluster, **options) as run,
         ):
             step(model, run)
+            scheduler.step()
             run.checkpoint()
             raise ZeroDivisionError
         return "as scheduler=" in str(end.value)

@@ -6,8 +6,12 @@ import numbers
 from collections.abc import Mapping
 from typing import Any
 
+from torch.optim.lr_scheduler import LRScheduler
+
+from paramo.instances import instances_of
 from paramo.torch.messages import NEW_RUN, invalid, say, warn
 from paramo.torch.model.extras import count_of, is_scheduler
+from paramo.torch.run.facts import Kind
 from paramo.torch.run.state import RunState
 
 _LENGTHS = "T_max", "total_iters", "total_steps"  # of PyTorch's schedulers
@@ -63,8 +67,7 @@ class Script:
         facts = state.decision.plan.facts
         is_saved = any(is_scheduler(x, key) for key, x in state.extras.items())
         is_loaded = facts.states or facts.early.has_state
-        is_scheduled = "initial_lr" in state.optimizer.param_groups[0]
-        if is_scheduled and not (is_saved or is_loaded):
+        if not (is_saved or is_loaded) and self._repeats_schedule():
             raise invalid(
                 f"{state.name!r} restarts at step {state.progress.steps}, but "
                 "its optimizer has a scheduler that would start anew",
@@ -111,6 +114,17 @@ class Script:
         elif self.reads_steps and progress.steps:
             notice = f"{name!r} resumed at step {progress.steps}"
             say(f"{notice}, and nothing was trained. {NEW_RUN}")
+
+    def _repeats_schedule(self) -> bool:
+        """A loop may also set "initial_lr" itself, or advance its scheduler.
+        The latter is right only if the rate has not resumed."""
+        group = self._state.optimizer.param_groups[0]
+        may_advance = self._state.decision.plan.facts.kind is Kind.SERVERS
+        return "initial_lr" in group and any(
+            not (may_advance and count_of(x))
+            for x in instances_of(LRScheduler)
+            if hasattr(x, "optimizer") and x.optimizer.param_groups[0] is group
+        )
 
     def _options(self) -> dict[str, str]:
         groups = self._state.optimizer.param_groups
