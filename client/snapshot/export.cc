@@ -1,6 +1,7 @@
 // Exports one table of a snapshot, or its changes since another snapshot. The
 // first pass finds the records to export and the second streams their values.
 #include <algorithm>
+#include <array>
 
 #include "absl/container/flat_hash_map.h"
 #include "absl/strings/str_cat.h"
@@ -11,7 +12,9 @@
 #include "common/base/sort_by_key.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
+#include "common/routing/erasure_log.h"
 #include "common/routing/storage_formats.h"
+#include "common/snapshot/erasures/collector.h"
 #include "common/snapshot/repository.h"
 #include "common/tensor_file/tensor_writer.h"
 #include "paramo/v1/manifest.pb.h"
@@ -131,6 +134,27 @@ absl::StatusOr<Index> IndexChanges(SnapshotReader& reader,
   return index;
 }
 
+// Makes deletions of the rows whose keys were erased after the cut.
+absl::Status LeaveOutErased(BlobStore& store, const v1::Manifest& manifest,
+                            const std::string& table, Index& index) {
+  erasure::StoreRuns runs(store);
+  PARAMO_RETURN_IF_ERROR(runs.Refresh());
+  const std::array<erasure::RunSource*, 1> sources = {&runs};
+  for (const std::string& log : ListErasureLogs(table)) {
+    erasure::Collector collector(erasure::LogPosition::Of(manifest, log));
+    PARAMO_RETURN_IF_ERROR(collector.Update(sources));
+    if (!collector.gap().ok()) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          collector.gap().message(),
+          "; restore with --allow-erased-keys, and use `paramo table export`"));
+    }
+    for (auto& [key, version] : index) {
+      if (collector.keys().Contains(key)) version = {};
+    }
+  }
+  return absl::OkStatus();
+}
+
 absl::StatusOr<ExportedRows> WriteSparse(SnapshotReader& reader,
                                          const v1::ManifestTable& table,
                                          const Index& index,
@@ -200,12 +224,10 @@ absl::StatusOr<ExportedRows> WriteDense(SnapshotReader& reader,
 absl::StatusOr<v1::ManifestTable> LoadTable(BlobStore& store,
                                             const std::string& snapshot,
                                             const std::string& name,
-                                            uint64_t& snapshot_id) {
-  PARAMO_ASSIGN_OR_RETURN(const v1::Manifest manifest,
-                          SnapshotRepository(store).Load(snapshot));
+                                            v1::Manifest& manifest) {
+  PARAMO_ASSIGN_OR_RETURN(manifest, SnapshotRepository(store).Load(snapshot));
   PARAMO_RETURN_IF_ERROR(Summarize(manifest).status());
   PARAMO_ASSIGN_OR_RETURN(const auto* table, FindTable(manifest, name));
-  snapshot_id = manifest.id();
   return *table;
 }
 
@@ -216,21 +238,27 @@ absl::StatusOr<ExportedRows> Export(const std::string& name,
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
   ExportOrigin origin = {
       .table = options.table, .snapshot = name, .since = options.since};
-  PARAMO_ASSIGN_OR_RETURN(
-      auto table, LoadTable(*store, name, options.table, origin.snapshot_id));
+  v1::Manifest manifest;
+  PARAMO_ASSIGN_OR_RETURN(auto table,
+                          LoadTable(*store, name, options.table, manifest));
+  origin.snapshot_id = manifest.id();
   SnapshotReader reader(*store, options.progress);
   const bool dense = table.spec().has_tensor();
   Index index;
   if (dense || options.since.empty()) {
     PARAMO_ASSIGN_OR_RETURN(index, BuildIndex(reader, table));
   } else {
-    PARAMO_ASSIGN_OR_RETURN(
-        const auto base,
-        LoadTable(*store, options.since, options.table, origin.since_id));
+    v1::Manifest earlier;
+    PARAMO_ASSIGN_OR_RETURN(const auto base, LoadTable(*store, options.since,
+                                                       options.table, earlier));
+    origin.since_id = earlier.id();
     PARAMO_ASSIGN_OR_RETURN(index, IndexChanges(reader, base, table));
   }
-  return dense ? WriteDense(reader, table, index, options.file)
-               : WriteSparse(reader, table, index, origin, options);
+  if (dense) return WriteDense(reader, table, index, options.file);
+  PARAMO_RETURN_IF_ERROR(
+      Annotate(LeaveOutErased(*store, manifest, table.spec().name(), index),
+               "reading the erased keys"));
+  return WriteSparse(reader, table, index, origin, options);
 }
 
 }  // namespace

@@ -94,6 +94,27 @@ def test_keys_come_from_a_file_as_people_save_it(nodes, table, text, tmp_path):
     assert set(contents(table)) == KEYS - {1, 2, 3}
 
 
+def test_an_export_of_an_earlier_snapshot_lacks_the_key(
+    client, table, tmp_path
+):
+    def exported(snapshot, array="keys", **options):
+        file = tmp_path / "rows.npz"
+        paramo.SnapshotStore(store).export(snapshot, name, file, **options)
+        return set(np.load(file)[array].tolist())
+
+    store, name = tmp_path / "store", table.name
+    client.snapshot("first", store, tables=[name])
+    train(table, [1, 2])
+    client.snapshot("second", store, tables=[name])
+    client.erase(name, [2, 3])
+    train(table, [3])
+    client.snapshot("third", store, tables=[name])
+    assert exported("second") == KEYS - {2, 3}
+    assert exported("second", since="first") == {1}
+    assert exported("second", "deleted", since="first") == {2}
+    assert exported("third") == KEYS - {2}
+
+
 def test_keys_come_from_a_pipe(nodes, table):
     arguments = table.name, "--keys-from", "-", "--address", nodes.address
     text = "".join(f"{key}\n" for key in range(5, 20_000))
