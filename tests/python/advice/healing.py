@@ -24,6 +24,7 @@ class Healer:
             "retire them with `paramo server drain`": self._drain_lost,
             "add a server, undrain one, or": self._match_replicas,
             "give the zones equally many servers": self._even_out_zones,
+            "give the hosts equally many servers": self._move_to_new_host,
             "start them on empty data directories": self._empty_refused,
             "`paramo cluster recover": self._recover,
             "--acknowledge": self._acknowledge,
@@ -144,6 +145,13 @@ class Healer:
             zone_of = self._cluster.zone_of
             name = next(x for x in undrained if zone_of[x] == largest)
             self._cluster.run("server", "drain", name, "--within=0s")
+
+    def _move_to_new_host(self, problem, _):
+        """A host is known by its boot id, which all new servers share."""
+        name = re.search(r"server-\d+", problem["found"])[0]
+        self._cluster.stop(name)
+        self._cluster.renew_boot_id(name)
+        self._cluster.start(name)
 
     def _empty_refused(self, problem, _):
         for name in self._cluster.servers:
