@@ -87,9 +87,10 @@ absl::Status CheckBetterThanConstant(const JobFile& job, const Sync& sync,
     return absl::OkStatus();
   }
   if (has_failed) {
+    const std::string day = job.release.day.empty() ? "DAY" : job.release.day;
     return absl::OutOfRangeError(absl::StrCat(
         problem, "; ", AdviseOnUselessModel(job, sync),
-        may_accept ? ". If the day is right, repeat it with --accept DAY"
+        may_accept ? ". If the day is right, repeat it with --accept " + day
                    : ""));
   }
   LogWarning(

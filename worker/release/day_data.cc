@@ -247,9 +247,9 @@ absl::Status CompareWithReference(const JobFile& job, const DayTotals& day,
   PARAMO_ASSIGN_OR_RETURN(
       data.reference_digest,
       DigestFiles(job, job.release.reference, day.identities));
-  PARAMO_ASSIGN_OR_RETURN(const TestOverlap overlap,
+  PARAMO_ASSIGN_OR_RETURN(data.reference,
                           CompareTestRows(*day.identities, day.rows, {}));
-  data.has_reference_rows = HasTrainedTestRows(overlap, day.sample, day.format);
+  data.sample = day.sample;
   return absl::OkStatus();
 }
 

@@ -11,6 +11,7 @@
 #include "absl/status/statusor.h"
 #include "common/versions/gate_facts.h"
 #include "worker/data/files/example_files.h"
+#include "worker/data/split/test_matches.h"
 #include "worker/job/job_file.h"
 
 namespace paramo {
@@ -26,7 +27,9 @@ struct DayData {
   std::vector<uint64_t> files;  // as in TrainingSummary, ascending
   std::map<std::string, versions::ColumnFigures> columns;
   uint64_t reference_digest = 0;  // of release.gate.reference
-  bool has_reference_rows = false;
+  // With a reference: its rows in the day, and a sample of the day's rows.
+  TestOverlap reference;
+  DistinctHashes sample;
 };
 
 // `earlier` has the columns of the model's versions.

@@ -1,6 +1,7 @@
 #include "worker/release/day_standing.h"
 
 #include <algorithm>
+#include <memory>
 #include <ranges>
 #include <utility>
 
@@ -17,6 +18,23 @@
 namespace paramo {
 namespace {
 
+absl::Status RefuseReference(const JobFile& job, absl::string_view subject) {
+  return absl::InvalidArgumentError(absl::StrCat(
+      subject,
+      " rows of release.gate.reference, which must never be trained; remove "
+      "those rows from the reference",
+      job.example_format.id.empty()
+          ? ". If they only look alike, start the model with data.id"
+          : ""));
+}
+
+// The format with which ReadDayData has hashed the rows.
+ExampleFormat FormatOfDay(const JobFile& job) {
+  ExampleFormat format = job.example_format;
+  format.split_id = format.id;
+  return format;
+}
+
 absl::Status CheckReferenceIsHeldOut(const JobFile& job, const DayData& day) {
   if (job.release.reference.empty()) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const auto trained,
@@ -25,26 +43,38 @@ absl::Status CheckReferenceIsHeldOut(const JobFile& job, const DayData& day) {
   const auto is_other = [&others](const DataFile& file) {
     return std::ranges::contains(*others, file.path, &DataFile::path);
   };
-  if (day.digest != day.reference_digest && !day.has_reference_rows &&
-      others.ok() && std::ranges::all_of(trained, is_other)) {
+  if (day.digest != day.reference_digest && others.ok() &&
+      std::ranges::all_of(trained, is_other) &&
+      !HasTrainedTestRows(day.reference, day.sample, FormatOfDay(job))) {
     return absl::OkStatus();
   }
-  return absl::InvalidArgumentError(
-      "data.file includes rows of release.gate.reference, which must never "
-      "be trained; keep those rows apart. If they only look alike, set "
-      "data.id");
+  return RefuseReference(job, "data.file includes");
+}
+
+absl::StatusOr<TrainingSummary> ReadSummary(model::SavedModel& saved) {
+  const bool has_final = saved.records.contains(kFinalSummaryRecord);
+  return DecodeTrainingSummary(
+      saved.records[has_final ? kFinalSummaryRecord : kSummaryRecord].value);
+}
+
+// A reference may be newer than the first days of the model.
+absl::Status CheckReferenceIsUntrained(const JobFile& job, const DayData& day,
+                                       model::SavedModel& saved) {
+  if (job.release.reference.empty()) return absl::OkStatus();
+  auto earlier = std::make_shared<EarlierTraining>();
+  PARAMO_ASSIGN_OR_RETURN(earlier->summary, ReadSummary(saved));
+  ExampleFormat format = FormatOfDay(job);
+  format.earlier = std::move(earlier);
+  return HasEarlierTestRows(day.reference, day.sample, format)
+             ? RefuseReference(job, "earlier days have included")
+             : absl::OkStatus();
 }
 
 // A model lists its files. That tells the parts of a day, and the days of
 // release 0.11.0, which stored no digests of rows.
 absl::StatusOr<bool> HasTrainedFiles(model::SavedModel& saved,
                                      const DayData& data) {
-  const bool has_final = saved.records.contains(kFinalSummaryRecord);
-  PARAMO_ASSIGN_OR_RETURN(
-      const TrainingSummary summary,
-      DecodeTrainingSummary(
-          saved.records[has_final ? kFinalSummaryRecord : kSummaryRecord]
-              .value));
+  PARAMO_ASSIGN_OR_RETURN(const TrainingSummary summary, ReadSummary(saved));
   return !data.files.empty() &&
          std::ranges::includes(summary.files, data.files);
 }
@@ -93,6 +123,7 @@ class DayJudge {
       return absl::OkStatus();
     }
     const versions::Days& days = standing_.days.days;
+    PARAMO_RETURN_IF_ERROR(CheckReferenceIsUntrained(job_, input_.data, saved));
     if (CompareWithDays(days)) return absl::OkStatus();
     PARAMO_ASSIGN_OR_RETURN(const bool has_files,
                             HasTrainedFiles(saved, input_.data));

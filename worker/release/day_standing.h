@@ -37,7 +37,8 @@ struct DayStanding {
 };
 
 // Errors: FAILED_PRECONDITION if another program has trained the alias's
-//         version; those of the store
+//         version; INVALID_ARGUMENT if that version has trained the reference;
+//         those of the store
 absl::StatusOr<DayStanding> FetchDayStanding(const versions::Registry& registry,
                                              const JobFile& job,
                                              const DayInput& input);

@@ -304,6 +304,6 @@ def test_a_day_that_is_worse_than_a_constant_can_be_accepted(name):
     train(make_rows(1, 40_000))
     rows = make_rows(2, 4000)
     rows["click"] = 1 - rows.click
-    assert "--accept DAY" in train(rows, "--day=b", status=1)
+    assert "--accept b" in train(rows, "--day=b", status=1)
     assert "worse than a constant" in day("--day=b", "--accept=b")
     assert production(name).days[-1] == "b"

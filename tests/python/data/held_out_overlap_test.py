@@ -141,6 +141,10 @@ def test_a_day_with_rows_of_the_reference_is_refused(
     assert "data.file includes rows of release.gate.reference" in log
     fresh.to_csv("checked.csv", index=False)
     run(JOB, f"--address={address}")
+    make_rows(2, 4000).to_csv("a.csv", index=False)
+    pd.concat([fresh, day[:300]]).to_csv("checked.csv", index=False)
+    log = run(JOB, f"--address={address}", status=1)[1]
+    assert "earlier days have included rows of release.gate.reference" in log
 
 
 def test_equal_features_with_other_labels_stay_in_the_test_file():

@@ -39,33 +39,6 @@ bool AreTrainedRows(const RowOverlap& copies, double equal_share,
          copies.share() >= kSameLabelShareMin * equal_share;
 }
 
-// Returns whether earlier runs have trained test rows that this run does not.
-// The summary has only a sample of their rows, so it cannot tell which.
-absl::StatusOr<bool> HasEarlierTestRows(const TestOverlap& overlap,
-                                        const DistinctHashes& training,
-                                        const ExampleFormat& format) {
-  if (format.earlier == nullptr) return false;
-  const DistinctHashes earlier = {format.earlier->summary.sample};
-  const RowOverlap copies = CompareSamples(overlap.rest, earlier);
-  const double equal_share =
-      copies.share() + CompareSamples(overlap.relabelled, earlier).share();
-  if (!AreTrainedRows(copies, equal_share,
-                      EstimateEarlierChance(training, format))) {
-    return false;
-  }
-  if (!format.split_id.empty()) {
-    return absl::InvalidArgumentError(absl::StrCat(
-        "test rows are in the data of earlier runs, with the same id; ",
-        kTrainedTestAdvice));
-  }
-  LogWarning(
-      "%.0f of %.0f compared test rows are in the data of earlier runs, so no "
-      "test row is evaluated; %s. If the rows only look alike, start the model "
-      "with data.id",
-      copies.found, copies.compared, kTrainedTestAdvice);
-  return true;
-}
-
 }  // namespace
 
 RowIdentities::RowIdentities(const std::string& cache_dir)
@@ -183,6 +156,23 @@ bool HasTrainedTestRows(const TestOverlap& overlap,
                         EstimateChance(training, format));
 }
 
+bool HasEarlierTestRows(const TestOverlap& overlap,
+                        const DistinctHashes& training,
+                        const ExampleFormat& format) {
+  if (format.earlier == nullptr) return false;
+  // If this run shows that events recur, they do so in earlier runs as well.
+  if (overlap.copies.Exceeds(EstimateChance(training, format)) &&
+      !HasTrainedTestRows(overlap, training, format)) {
+    return false;
+  }
+  const DistinctHashes earlier = {format.earlier->summary.sample};
+  const RowOverlap copies = CompareSamples(overlap.rest, earlier);
+  const double equal_share =
+      copies.share() + CompareSamples(overlap.relabelled, earlier).share();
+  return AreTrainedRows(copies, equal_share,
+                        EstimateEarlierChance(training, format));
+}
+
 absl::StatusOr<std::vector<bool>> ChooseTrainedTestRows(
     const TestOverlap& overlap, const DistinctHashes& training,
     const ExampleFormat& format, std::vector<uint64_t>& trained_tests) {
@@ -204,11 +194,18 @@ absl::StatusOr<std::vector<bool>> ChooseTrainedTestRows(
     if (is_trained[row]) trained_tests.push_back(overlap.values[row]);
   }
   std::ranges::sort(trained_tests);
-  // If this run shows that events recur, they do so in earlier runs as well.
-  if (has_trained || !copies.Exceeds(EstimateChance(training, format))) {
-    PARAMO_ASSIGN_OR_RETURN(const bool has_earlier,
-                            HasEarlierTestRows(overlap, training, format));
-    if (has_earlier) return std::vector<bool>(rows, true);
+  if (HasEarlierTestRows(overlap, training, format)) {
+    if (!format.split_id.empty()) {
+      return absl::InvalidArgumentError(absl::StrCat(
+          "test rows are in the data of earlier runs, with the same id; ",
+          kTrainedTestAdvice));
+    }
+    LogWarning(
+        "test rows are in the data of earlier runs, so no test row is "
+        "evaluated; %s. If the rows only look alike, start the model with "
+        "data.id",
+        kTrainedTestAdvice);
+    return std::vector<bool>(rows, true);
   }
   if (!has_trained && copies.found > 0) {
     LogInfo(

@@ -93,6 +93,12 @@ bool HasTrainedTestRows(const TestOverlap& overlap,
                         const DistinctHashes& training,
                         const ExampleFormat& format);
 
+// Whether earlier runs have trained further test rows. The summary has only a
+// sample of their rows, so it cannot tell which.
+bool HasEarlierTestRows(const TestOverlap& overlap,
+                        const DistinctHashes& training,
+                        const ExampleFormat& format);
+
 // Returns a flag for each test row that the evaluation must leave out, or no
 // flags if all rows stay. Logs the result, and lists the trained test rows in
 // `trained_tests` if there is a test file.
