@@ -306,10 +306,11 @@ def test_a_killed_migration_is_repeated(local, cluster, name, faults):
 
 def write_overfitting_day(name, **keys):
     """In the test file, the users who never click always do, so the first epoch
-    is the best. With both labels, the run would be worse than a constant."""
+    is the best. With both labels, the run would be worse than a constant.
+    The rows have new ids, because a trained id is not evaluated."""
     frame = pd.read_csv("day.csv")
     frame = frame[frame.groupby("user").y.transform("max") == 0]
-    frame.assign(y=1).to_csv("test.csv", index=False)
+    frame.assign(y=1, id=frame.id + 10**6).to_csv("test.csv", index=False)
     data = {"format": "csv", "file": "day.csv", "test_file": "test.csv"}
     worker_runs.write_job(data | {"id": "id"}, job=name, **BEST | keys)
 
