@@ -125,11 +125,14 @@ def stop(process):
 
 
 def check_build_commands(code):
-    """These commands build the tree under test, so they are not run here."""
+    """These commands install the tools or build the tree under test, so they
+    are not run here."""
     for line in code.splitlines():
         script, *arguments = shlex.split(line, comments=True)
         if script == "ninja":
             assert arguments == ["-C", "build/release"], line
             continue
-        assert script in ("deploy/demo", "deploy/test"), line
+        if script in ("sudo", "curl"):
+            continue
+        assert script.startswith("deploy/"), line
         assert os.access(SOURCE / script, os.X_OK), line
