@@ -18,6 +18,7 @@
 #include "paramo/v1/stored.pb.h"
 #include "server/coordinator/federation_host.h"
 #include "server/coordinator/recovery/rebuild.h"
+#include "server/coordinator/snapshots/written_stores.h"
 
 namespace paramo {
 namespace {
@@ -307,6 +308,7 @@ absl::Status Core::Restore(const v1::ClusterState& state, absl::Duration now) {
   PARAMO_RETURN_IF_ERROR(Commit(now));  // the step's earlier requests
   PARAMO_ASSIGN_OR_RETURN(const auto entries, store_.Load());
   ReplaceEntries(entries, state, changes_);
+  snapshot_outcomes_.EditWrittenStores(NoteLostWrites);
   catalogue_->ids().SkipPast(state.newest_table());
   jobs_.ids().SkipPast(state.newest_job());
   jobs_.sessions().SkipPast(state.newest_session());

@@ -99,6 +99,10 @@ void DeclareEraseFlags(Config& config, EraseArguments& given) {
       .Unit("URL")
       .FlagOnly();
   config
+      .Switch("no-other-stores", given.options.no_other_stores,
+              "the cluster has lost track of no store except those of --store")
+      .FlagOnly();
+  config
       .Duration("wait", given.wait,
                 {absl::Milliseconds(1), absl::Hours(7 * 24)},
                 "how long the servers, and then the stores, may take")

@@ -21,6 +21,9 @@ struct EraseOptions {
   std::vector<std::string> stores = {};
   // Stores that the cluster has written to, and that get no more erasures.
   std::vector<std::string> forget_stores = {};
+  // For a cluster that has lost track of its stores: only `stores` are missing.
+  // If there are none, that holds for all tables and for later erasures.
+  bool no_other_stores = false;
   std::chrono::milliseconds timeout{10'000};  // for a process to respond
   std::chrono::milliseconds wait{3'600'000};  // for the servers and the stores
   // Polled between the steps. True ends the call with CANCELLED.
@@ -51,8 +54,9 @@ struct ErasureResult {
 //          INVALID_ARGUMENT    a dense tensor, a model's name, or a number that
 //                              is no key of the built-in model
 //          RESOURCE_EXHAUSTED  the table's record is full; nothing was deleted
-//          ABORTED             a server or a store has not finished, or a key
-//                              was written again; the message names it
+//          ABORTED             a server or a store has not finished, the
+//                              cluster has lost track of its stores, or a key
+//                              was written again; the message says which
 //          PERMISSION_DENIED   the certificate is not an admin's, or has a
 //          prefix
 // Threads: any. Blocks.

@@ -58,6 +58,17 @@ absl::StatusOr<std::vector<uint64_t>> FindStoredKeys(
   return stored;
 }
 
+std::string DescribeUnlistedStores(const std::vector<std::string>& reached) {
+  return absl::StrCat(
+      "the rows are deleted, but a store may lack the erasure, because the "
+      "cluster has lost track of its stores, as after `cluster recover`, an "
+      "upgrade or 512 stores. The erasure has reached ",
+      reached.empty() ? "none" : Printable(absl::StrJoin(reached, ", "), 4096),
+      ". Repeat it with --store URL for each other store, and with "
+      "--no-other-stores or no_other_stores=True. Without --store, that flag "
+      "states for all tables that no store is missing");
+}
+
 class Eraser {
  public:
   Eraser(Cluster& cluster, const ErasureRequest& request,
@@ -174,7 +185,8 @@ class Eraser {
 
   // Stores are often deleted, so a missing one does not fail the erasure.
   absl::Status AwaitStores() {
-    PARAMO_ASSIGN_OR_RETURN(const StoreOutcomes stores, stores_.Finish());
+    PARAMO_ASSIGN_OR_RETURN(StoreOutcomes stores, stores_.Finish());
+    const bool may_lack_stores = stores.erase("") > 0;
     for (const auto& [url, outcome] : stores) {
       if (outcome.ok()) {
         result_.stores.push_back(url);
@@ -185,6 +197,9 @@ class Eraser {
                                   " lacks the erasure: ", outcome.message(),
                                   "; repeat the erasure once it works, or add "
                                   "--forget-store if it is gone for good"));
+    }
+    if (may_lack_stores && !options_.no_other_stores) {
+      failures_.push_back(DescribeUnlistedStores(result_.stores));
     }
     return absl::OkStatus();
   }

@@ -76,10 +76,15 @@ absl::Status StoreUpdates::Start(LogCounts logs, const ErasureScope& scope) {
   const auto is_shared = [&](const auto& log) { return logs_.contains(log); };
   if (std::ranges::none_of(scope.logs, is_shared)) own_.clear();
   PARAMO_ASSIGN_OR_RETURN(const StoreOutcomes known, Poll(/*is_first=*/true));
-  if (options_.forget_stores.empty() &&
-      std::ranges::any_of(scope.logs, is_shared)) {
+  if (std::ranges::any_of(scope.logs, is_shared)) {
     for (const std::string& folder : ListVersionFolders(cluster_, scope)) {
-      if (!known.contains(folder)) own_[folder];
+      const auto names_folder = [&](const std::string& url) {
+        return NormalizeStoreUrl(url).value_or(url) == folder;
+      };
+      if (!known.contains(folder) &&
+          std::ranges::none_of(options_.forget_stores, names_folder)) {
+        own_[folder];
+      }
     }
   }
   for (auto& [url, outcome] : own_) outcome = CopyLogs(url, scope);
@@ -114,6 +119,11 @@ absl::StatusOr<StoreOutcomes> StoreUpdates::Poll(bool is_first) {
   for (const std::string& url : options_.forget_stores) {
     PARAMO_ASSIGN_OR_RETURN(*request.add_forget_stores(),
                             NormalizeStoreUrl(url));
+  }
+  // The coordinator does not learn the stores of the options, so the next
+  // erasure must name them again.
+  if (is_first && options_.no_other_stores && options_.stores.empty()) {
+    request.add_forget_stores("");
   }
   for (const auto& [log, count] : logs_) {
     request.set_log(log);

@@ -11,7 +11,8 @@
 
 namespace paramo::model {
 
-// By the URL of a store, the outcome of its update.
+// By the URL of a store, the outcome of its update. An empty URL means that the
+// cluster may have written to further stores.
 using StoreOutcomes = std::map<std::string, absl::Status>;
 
 // The arguments outlive it. Errors: those of the coordinator. Threads: one.

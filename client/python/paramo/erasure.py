@@ -49,6 +49,7 @@ class ErasureMethods:
         dropped: bool = False,
         stores: Stores = (),
         forget_stores: Stores = (),
+        no_other_stores: bool = False,
         wait: float = 3600,
     ) -> Erasure:
         """Deletes rows for good, as `paramo table erase` does.
@@ -63,6 +64,8 @@ class ErasureMethods:
             dropped: the table no longer exists, but snapshots have it.
             stores: further stores, such as those with copies.
             forget_stores: stores that are gone, and get no more erasures.
+            no_other_stores: the cluster has lost track of no store except
+                `stores`. Without those, it holds for all later erasures.
             wait: the seconds that the servers, and then the stores, may take.
 
         Raises:
@@ -86,6 +89,7 @@ class ErasureMethods:
                 dropped,
                 _urls(stores),
                 _urls(forget_stores),
+                no_other_stores,
                 round(wait * 1000),
             )
         )

@@ -83,6 +83,10 @@ absl::Status ErasureSharer::Poll(Core& core,
                                   &v1::WrittenStores::Store::url);
   });
   for (const v1::WrittenStores::Store& store : stores.stores()) {
+    if (store.url().empty()) {
+      reply.add_stores()->set_done(true);
+      continue;
+    }
     const bool has_tables =
         store.has_log_prefix() && log.starts_with(store.log_prefix());
     if (!has_tables && !store.has_unknown_tables()) continue;

@@ -10,6 +10,9 @@ namespace paramo {
 namespace {
 
 constexpr int kWrittenStoresMax = 512;  // about 50 kB
+// What release 0.11.0 remembered.
+constexpr int kOldSnapshotsMax = 10;
+constexpr int kOldVersionStoresMax = 64;
 
 auto FindWrittenStore(const std::string& url, v1::WrittenStores& list) {
   const std::string normalized = NormalizeStoreUrl(url).value_or(url);
@@ -17,6 +20,15 @@ auto FindWrittenStore(const std::string& url, v1::WrittenStores& list) {
   return std::find_if(stores.begin(), stores.end(), [&](const auto& store) {
     return store.url() == normalized;
   });
+}
+
+bool MayLackStores(const v1::WrittenStores& list) {
+  return std::ranges::contains(list.stores(), "",
+                               &v1::WrittenStores::Store::url);
+}
+
+void NoteUnlistedStores(v1::WrittenStores& list) {
+  if (!MayLackStores(list)) list.add_stores()->set_has_unknown_tables(true);
 }
 
 }  // namespace
@@ -30,6 +42,11 @@ v1::WrittenStores& GetWrittenStores(v1::StoredSnapshots& outcomes) {
   for (const auto& snapshot : outcomes.recent()) {
     if (snapshot.error().empty()) NoteWrittenStore(snapshot.url(), {}, list);
   }
+  if (outcomes.version_stores_size() >= kOldVersionStoresMax ||
+      (outcomes.recent_size() >= kOldSnapshotsMax &&
+       outcomes.newest_committed() != 0)) {
+    NoteUnlistedStores(list);
+  }
   return list;
 }
 
@@ -42,7 +59,7 @@ void NoteWrittenStore(const std::string& url, const std::set<std::string>& logs,
     stores.erase(known);
   } else {
     store.set_url(NormalizeStoreUrl(url).value_or(url));
-    store.set_has_unknown_tables(logs.empty());
+    store.set_has_unknown_tables(logs.empty() || MayLackStores(list));
   }
   for (const std::string& log : logs) {
     if (!store.has_log_prefix()) store.set_log_prefix(log);
@@ -50,10 +67,19 @@ void NoteWrittenStore(const std::string& url, const std::set<std::string>& logs,
     prefix.erase(std::ranges::mismatch(prefix, log).in1, prefix.end());
   }
   *stores.Add() = store;
-  if (stores.size() <= kWrittenStoresMax) return;
+  if (stores.size() <= kWrittenStoresMax + (MayLackStores(list) ? 1 : 0)) {
+    return;
+  }
+  ForgetWrittenStore("", list);
   LogWarning("store %s gets no more erasures, because %d later ones are in use",
              stores[0].url(), kWrittenStoresMax);
   stores.DeleteSubrange(0, 1);
+  NoteUnlistedStores(list);
+}
+
+void NoteLostWrites(v1::WrittenStores& list) {
+  for (auto& store : *list.mutable_stores()) store.set_has_unknown_tables(true);
+  NoteUnlistedStores(list);
 }
 
 void ForgetWrittenStore(const std::string& url, v1::WrittenStores& list) {

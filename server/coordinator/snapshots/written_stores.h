@@ -1,5 +1,6 @@
 // The list of the stores that get the cluster's erasures. It is a part of the
-// entry of SnapshotOutcomes.
+// entry of SnapshotOutcomes. An entry with an empty URL stands for stores that
+// the list may lack, until an operator has it forgotten.
 #pragma once
 
 #include <set>
@@ -20,6 +21,9 @@ v1::WrittenStores& GetWrittenStores(v1::StoredSnapshots& outcomes);
 // listed.
 void NoteWrittenStore(const std::string& url, const std::set<std::string>& logs,
                       v1::WrittenStores& list);
+
+// Notes that any table may have been written to any store, listed or not.
+void NoteLostWrites(v1::WrittenStores& list);
 
 void ForgetWrittenStore(const std::string& url, v1::WrittenStores& list);
 

@@ -26,10 +26,12 @@ class Backups:
         self._tried = {table: [] for table in self._load.tables}
         self._erased = {table: [] for table in self._load.tables}
         self._is_store_known = True
+        self._is_list_lost = False
 
     def note_lost_store(self):
         """The coordinator no longer knows where the snapshots are."""
         self._is_store_known = False
+        self._is_list_lost = True
 
     def erase(self):
         """Returns the command's warnings, or None if it has failed."""
@@ -37,6 +39,7 @@ class Backups:
         key = self._random.choice(COLD_KEYS)
         unknown = [self._copies] + [self._store] * (not self._is_store_known)
         flags = [f"--store={store}" for store in unknown if store.exists()]
+        flags += ["--no-other-stores"] * self._is_list_lost
         self._tried[table].append(key)
         self._load.low[table][key] = 0
         done = self._cluster.run(

@@ -135,3 +135,29 @@ def test_an_attached_version_loses_the_row(cluster, name, tmp_path):
         cluster.erase(f"{name}.rows.0", [1])
         wait_until(lambda: not served(ids)[0].any())
         assert served(ids)[1].all()
+
+
+def test_a_model_from_a_snapshot_or_a_checkpoint_obeys(cluster, name, tmp_path):
+    torch = pytest.importorskip("torch")
+    paramo_torch = pytest.importorskip("paramo.torch")
+
+    def build(**options):
+        return torch.nn.Sequential(paramo_torch.Embedding(None, 2, **options))
+
+    model = build(cluster=cluster, name=f"{name}-rows", snapshots=tmp_path)
+    ids = torch.tensor([1, 2])
+    plain = torch.optim.SGD(model.parameters(), lr=1)
+    with paramo_torch.distribute(model, plain, cluster, name=name) as optimizer:
+        model(ids).sum().backward()
+        optimizer.step()
+        state = model.state_dict()
+    cluster.snapshot("s", tmp_path, models=[name])
+    served = build(), build()
+    sources = {"snapshot": ("s", tmp_path)}, {"checkpoint": state}
+    for one, source in zip(served, sources, strict=True):
+        paramo_torch.attach(one, name, unknown="zeros", **source).close()
+        assert one(ids).all()
+    paramo.SnapshotStore(tmp_path).delete("s")
+    cluster.erase(f"{name}-rows", [1])
+    wait_until(lambda: not any(one(ids)[0].any() for one in served))
+    assert all(one(ids)[1].all() for one in served)

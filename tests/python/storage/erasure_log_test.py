@@ -367,11 +367,24 @@ def test_the_record_survives_the_loss_of_the_coordinators_store(
         wait_until(lambda: not nodes.run("cluster", "recover").returncode, 0.3)
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
             assert restored(client, "s", store) == KEYS - {1}
-            assert client.erase("lost.rows", [2]).stores == [
-                version.snapshot_url
+            with pytest.raises(paramo.Aborted, match=version.snapshot_url):
+                client.erase("lost.rows", [2], forget_stores=tmp_path / "gone")
+            client.erase("lost.rows", [2], stores=store, no_other_stores=True)
+            assert restored(other, "s", store) == KEYS - {1, 2}
+            erase = "table", "erase", "lost.rows", "--key=3"
+            assert "lost track of its stores" in cli_error(nodes, *erase)
+
+            # The store returns to the list with all of its tables.
+            train(client.table("unrelated", 2), [1])
+            client.snapshot("later", store, tables="unrelated")
+            cli(nodes, *erase, "--no-other-stores")
+            assert client.erase("lost.rows", [4]).stores == [
+                str(store),
+                version.snapshot_url,
             ]
+    assert restored(other, "s", store) == KEYS - {1, 2, 3, 4}
     other.models.branch("lost", 1, "found", store=store)
-    assert set(contents(other.table("found.rows"))) == KEYS - {1, 2}
+    assert set(contents(other.table("found.rows"))) == KEYS - {1, 2, 3, 4}
 
 
 def test_roles_prefixes_and_clients_of_the_last_release(tmp_path):

@@ -13,7 +13,7 @@ paramo_test(server_coordinator
           rebalancer_test.cc ${PROJECT_SOURCE_DIR}/tests/sim/disk_fleet.cc
           progress_judge_test.cc replica_sets_progress_test.cc
           replica_sets_return_test.cc recovery_records_test.cc date_vote_test.cc
-          releases_test.cc table_batch_test.cc validate_test.cc
+          releases_test.cc table_batch_test.cc validate_test.cc written_stores_test.cc
   DEPS paramo::server_coordinator paramo::common_routing paramo::proto
   LABELS unit)
 paramo_test(server_quotas

@@ -16,6 +16,7 @@ from paramo.torch.model.bound import describe
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.parts import Parts
 from paramo.torch.model.store import VALUE, ModelStore
+from paramo.torch.serving.erasures import follow_erasures
 from paramo.torch.serving.source import refusal
 from paramo.torch.table import selection
 from paramo.torch.table.checkpoints import checkpoint_files
@@ -138,6 +139,7 @@ def _store_model(cluster: Cluster, layout: _Layout, saved: Saved) -> None:
     parts = layout.parts
     entries = {}
     records = {}
+    restored: dict[tuple[str, str], dict[str, str]] = {}  # by snapshot and URL
     for index, name in enumerate(layout.names):
         found: dict[str, Any] = {}
         for key in filter(
@@ -149,7 +151,12 @@ def _store_model(cluster: Cluster, layout: _Layout, saved: Saved) -> None:
         rows = parts.tables.get(name)
         if rows or (name in layout.shapes and "weight" not in found):
             table = f"{MODEL}.rows.{index}"
-            _store_table(cluster, table, found, rows)
+            if source := SavedTable.decode(found.get("snapshot", ())):
+                source.restore(cluster, table)
+                place = source.snapshot, source.url
+                restored.setdefault(place, {})[source.table] = table
+            else:
+                _store_inline_table(cluster, table, found, rows)
             entries[name] = Entry(
                 "parameter",
                 layout.shapes[name],
@@ -167,14 +174,13 @@ def _store_model(cluster: Cluster, layout: _Layout, saved: Saved) -> None:
         packed = extra_state.pack(name, saved[name].read())
         records[VALUE + name] = values.encode_tensor(packed)
     ModelStore(cluster, MODEL).write(records, entries=lambda _: entries)
+    for (snapshot, url), tables in restored.items():
+        follow_erasures(cluster, snapshot, url, tables)
 
 
-def _store_table(
+def _store_inline_table(
     cluster: Cluster, name: str, entries: Mapping[str, Any], rows: Rows | None
 ) -> None:
-    if saved := SavedTable.decode(entries.get("snapshot", ())):
-        saved.restore(cluster, name)
-        return
     keys, weight = inline_rows(dict(entries))
     default: Mapping[str, Any] = {"init": Normal(1), "seed": 0}
     options = rows.target.options if rows else default

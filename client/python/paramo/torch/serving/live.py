@@ -20,6 +20,7 @@ from paramo.torch.messages import warn
 from paramo.torch.model.manifest import Manifest
 from paramo.torch.model.store import ModelStore, unconverted_tables
 from paramo.torch.names import table_name
+from paramo.torch.serving.erasures import follow_erasures
 from paramo.torch.serving.source import Found, T, View
 from paramo.torch.table.marks import Marks
 
@@ -177,7 +178,7 @@ class StepReader:
 def restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
     """Returns a private cluster with the snapshot's model of that name.
 
-    Its rows neither expire nor yield to a row limit.
+    Its rows neither expire nor yield to a row limit, but obey erasures.
     """
     stored = SnapshotStore(url).describe(snapshot).tables.keys()
     unconverted = stored & unconverted_tables(name)
@@ -193,23 +194,27 @@ def restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
             ],
         )
     cluster = connect(LocalCluster())
+    restored: dict[str, str] = {}
 
     def restore(tables: Iterable[str]) -> None:
-        Link(cluster).restore_fixed(snapshot, url, {x: x for x in tables})
+        names = {x: x for x in tables}
+        Link(cluster).restore_fixed(snapshot, url, names)
+        restored.update(names)
 
     try:
         if unconverted:  # the conversion takes the shapes from the tables
             plan = cluster.plan_restore(snapshot, url, jobs=False, models=name)
             restore(step.name for step in plan.steps)
-            return cluster
-        restore(own)
-        others = {x for x in stored - own if x.endswith(".model")}
-        if others and ModelStore(cluster, name).manifest() is None:
-            # The name is that of a model's second optimizer.
-            restore(others)
-        entries = _find_manifest(cluster, name).used().values()
-        if tables := [entry.table for entry in entries if entry.table]:
-            restore(tables)
+        else:
+            restore(own)
+            others = {x for x in stored - own if x.endswith(".model")}
+            if others and ModelStore(cluster, name).manifest() is None:
+                # The name is that of a model's second optimizer.
+                restore(others)
+            entries = _find_manifest(cluster, name).used().values()
+            if tables := [entry.table for entry in entries if entry.table]:
+                restore(tables)
+        follow_erasures(cluster, snapshot, url, restored)
     except BaseException:
         cluster.close()
         raise
