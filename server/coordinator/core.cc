@@ -15,6 +15,7 @@
 #include "common/health/shard_count.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
+#include "paramo/v1/monitor.pb.h"
 #include "paramo/v1/stored.pb.h"
 #include "server/coordinator/federation_host.h"
 #include "server/coordinator/recovery/rebuild.h"
