@@ -76,7 +76,7 @@ class SharedBuffers:
         changed = (changed | unknown) - self._overflowed - self._uncopied
         return bytes(entry.name in changed for entry in self._entries)
 
-    def exchange(self, group: Group, shares: NDArray[np.float64]) -> None:
+    def exchange(self, group: Group, shares: NDArray[np.floating]) -> None:
         """Computes the new values, and leaves the model alone.
 
         Args:
@@ -112,9 +112,9 @@ class SharedBuffers:
         for root, names in copied.items():
             parts = [x.view(torch.uint8) for x in self._flat(names)]
             flat = group.broadcast(torch.cat(parts), root)
-            for index, raw in enumerate(flat.split([len(x) for x in parts])):
-                dtype = self._model[names[index]].dtype
-                self._results[names[index]] = raw.clone().view(dtype)
+            pieces = flat.split([len(x) for x in parts])
+            for name, raw in zip(names, pieces, strict=True):
+                self._results[name] = raw.clone().view(self._model[name].dtype)
 
     def deliver(self) -> None:
         """Writes the results of `exchange` to the model."""
