@@ -49,7 +49,8 @@ pybind11::dict EraseFromTable(ClusterHandle& handle, const std::string& table,
   });
   return pybind11::dict(arg("tables") = done.tables, arg("keys") = done.keys,
                         arg("found") = done.found, arg("stores") = done.stores,
-                        arg("warnings") = done.warnings);
+                        arg("warnings") = done.warnings,
+                        arg("is_repeat") = done.is_repeat);
 }
 
 std::unique_ptr<client::ErasureFollower> OpenErasureFollower(

@@ -230,7 +230,7 @@ py::tuple ExportStored(Text name, Text url, Text table, Text file, Text since,
   const ExportedRows done = RunWithProgress(progress, [&](const auto& fn) {
     return ExportSnapshot(name, url, {table, file, since, fn});
   });
-  return py::make_tuple(done.rows, done.deleted);
+  return py::make_tuple(done.rows, done.deleted, done.warnings);
 }
 
 void SetSchedule(ClusterHandle& handle, Text name, Text url,

@@ -60,10 +60,11 @@ absl::Status DeleteErasedRows(Cluster& cluster, const Table& table,
 // The cluster that took a snapshot has all of its erasures. Any other cluster
 // depends on the store that the snapshot was first written to.
 struct ErasedRows::Snapshot {
-  Snapshot(BlobStore& given, v1::Manifest stored, uint64_t cluster_id)
+  Snapshot(BlobStore& given, v1::Manifest stored, const Cluster* cluster)
       : store(given),
         manifest(std::move(stored)),
-        is_foreign(manifest.cluster_id() != cluster_id),
+        is_foreign(cluster == nullptr ||
+                   manifest.cluster_id() != cluster->id()),
         is_copy(!manifest.store_url().empty() &&
                 manifest.store_url() != store.url()),
         origin(is_foreign && is_copy ? OpenIfInUse(manifest.store_url())
@@ -92,13 +93,18 @@ struct ErasedRows::Snapshot {
 ErasedRows::ErasedRows(Cluster& cluster, BlobStore& store,
                        const v1::Manifest& stored, FinalNames final_names,
                        bool accepts_gaps)
-    : cluster_(cluster),
-      snapshot_(std::make_unique<Snapshot>(store, stored, cluster.id())) {
+    : cluster_(&cluster),
+      cluster_runs_(std::in_place, cluster),
+      snapshot_(std::make_unique<Snapshot>(store, stored, &cluster)) {
   snapshot_->final_names = std::move(final_names);
   snapshot_->accepts_gaps = accepts_gaps;
 }
 
-ErasedRows::ErasedRows(Cluster& cluster) : cluster_(cluster) {}
+ErasedRows::ErasedRows(BlobStore& store, const v1::Manifest& stored)
+    : snapshot_(std::make_unique<Snapshot>(store, stored, nullptr)) {}
+
+ErasedRows::ErasedRows(Cluster& cluster)
+    : cluster_(&cluster), cluster_runs_(std::in_place, cluster) {}
 
 ErasedRows::~ErasedRows() = default;
 
@@ -138,7 +144,8 @@ absl::StatusOr<std::vector<ErasedKeySet>> ErasedRows::Fetch(
   for (size_t i = 0; i < tables.size(); ++i) {
     if (tables[i].empty()) continue;
     std::string gap;
-    if (!AddOldErasures(*reply, cluster_.id(), tables[i], sets[i])) {
+    if (cluster_ != nullptr &&
+        !AddOldErasures(*reply, cluster_->id(), tables[i], sets[i])) {
       gap = "release 0.11.0 forgot keys that were erased after the snapshot";
     }
     for (const std::string& name : tables[i]) {
@@ -168,9 +175,19 @@ absl::Status ErasedRows::Sweep(const std::vector<TableAliases>& tables,
       if (erased[i] == absent_[i]) continue;
       PARAMO_ASSIGN_OR_RETURN(const std::optional<Table> table, open(i));
       if (!table.has_value()) continue;
-      PARAMO_RETURN_IF_ERROR(DeleteErasedRows(cluster_, *table, erased[i]));
+      PARAMO_RETURN_IF_ERROR(DeleteErasedRows(*cluster_, *table, erased[i]));
     }
     absent_ = std::move(erased);
+  }
+}
+
+void ErasedRows::NameSource(const std::vector<TableAliases>& tables,
+                            v1::PublishRestoreRequest& request) const {
+  request.set_url(snapshot_->store.url());
+  request.clear_source_tables();
+  for (const TableAliases& names : tables) {
+    if (names.empty() || names.front() != names.back()) continue;
+    request.add_source_tables(names.front());
   }
 }
 
@@ -189,6 +206,7 @@ absl::Status ErasedRows::RepeatAfterErasures(
 
 absl::StatusOr<std::unique_ptr<v1::ListErasedKeysReply>>
 ErasedRows::AskCoordinator(const std::vector<TableAliases>& tables) {
+  if (cluster_ == nullptr) return std::make_unique<v1::ListErasedKeysReply>();
   v1::ListErasedKeysRequest request;
   request.set_reads_logs(true);
   request.set_since_unix_ms(
@@ -196,20 +214,20 @@ ErasedRows::AskCoordinator(const std::vector<TableAliases>& tables) {
   for (const TableAliases& names : tables) {
     for (const std::string& name : names) request.add_tables(name);
   }
-  Core& core = cluster_.core();
+  Core& core = cluster_->core();
   return core.control().ListErasedKeys(request, core.Deadline({}));
 }
 
 absl::StatusOr<const erasure::Collector*> ErasedRows::Collect(
     const std::string& log, uint64_t newest) {
   std::vector<erasure::RunSource*> sources;
-  if (newest != 0) sources.push_back(&cluster_runs_);
+  if (newest != 0 && cluster_runs_) sources.push_back(&*cluster_runs_);
   erasure::LogPosition position = {
       .log = log, .marks = {newest}, .cut_unix_ms = INT64_MAX};
   if (snapshot_ != nullptr) {
     for (auto& place : snapshot_->places) sources.push_back(&place);
     position = erasure::LogPosition::Of(snapshot_->manifest, log);
-    if (!snapshot_->is_foreign) position.only_cluster = cluster_.id();
+    if (!snapshot_->is_foreign) position.only_cluster = cluster_->id();
   }
   auto& collector =
       collectors_.try_emplace(log, std::move(position)).first->second;
@@ -248,9 +266,11 @@ absl::Status ErasedRows::JudgeGap(const std::string& table,
     return absl::OkStatus();
   }
   return absl::FailedPreconditionError(
-      absl::StrCat(problem,
-                   ". To load the rows anyway, pass --allow-erased-keys or "
-                   "allow_erased_keys=True, or create the empty file ",
+      absl::StrCat(problem, ". To load the rows anyway, ",
+                   cluster_ == nullptr ? ""
+                                       : "pass --allow-erased-keys or "
+                                         "allow_erased_keys=True, or ",
+                   "create the empty file ",
                    snapshot_->store.UrlOf(erasure::kAcceptedGapsKey),
                    "; then repeat your erasures"));
 }

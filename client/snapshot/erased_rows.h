@@ -1,4 +1,5 @@
-// Keeps the rows of erased keys out of whatever a client loads or copies.
+// Keeps the rows of erased keys out of whatever a client loads, copies or
+// exports.
 // See docs/internals/erasure.md.
 #pragma once
 
@@ -20,6 +21,7 @@ namespace paramo {
 namespace v1 {
 class ListErasedKeysReply;
 class Manifest;
+class PublishRestoreRequest;
 }  // namespace v1
 
 namespace client {
@@ -41,6 +43,8 @@ class ErasedRows {
   // store has it. `accepts_gaps` is LoadOptions::allow_erased_keys.
   ErasedRows(Cluster& cluster, BlobStore& store, const v1::Manifest& stored,
              FinalNames final_names, bool accepts_gaps);
+  // Covers what a new cluster would read. It cannot sweep.
+  ErasedRows(BlobStore& store, const v1::Manifest& stored);
   // Covers the cluster's erasures since the first Fetch.
   explicit ErasedRows(Cluster& cluster);
   ~ErasedRows();
@@ -66,6 +70,11 @@ class ErasedRows {
       absl::FunctionRef<absl::StatusOr<std::optional<Table>>(size_t)>;
   absl::Status Sweep(const std::vector<TableAliases>& tables, OpenTable open);
 
+  // Asks the coordinator to give the store the later erasures of those `tables`
+  // that keep their names.
+  void NameSource(const std::vector<TableAliases>& tables,
+                  v1::PublishRestoreRequest& request) const;
+
   // For PublishRestoreRequest, as of the last Fetch or Sweep.
   uint64_t erasure_count() const { return erasure_count_; }
   // Calls `attempt`, which sweeps and publishes, again whenever an erasure has
@@ -87,8 +96,8 @@ class ErasedRows {
                       const std::string& source) const;
   absl::Status JudgeGap(const std::string& table, const std::string& gap);
 
-  Cluster& cluster_;
-  ClusterRuns cluster_runs_{cluster_};
+  Cluster* const cluster_ = nullptr;  // null for an export
+  std::optional<ClusterRuns> cluster_runs_;
   const std::unique_ptr<Snapshot> snapshot_;              // null for a copy
   std::map<std::string, erasure::Collector> collectors_;  // by log
   std::vector<ErasedKeySet> absent_;

@@ -1,20 +1,18 @@
 // Exports one table of a snapshot, or its changes since another snapshot. The
 // first pass finds the records to export and the second streams their values.
 #include <algorithm>
-#include <array>
 
 #include "absl/container/flat_hash_map.h"
 #include "absl/strings/str_cat.h"
 #include "client/core/control/convert.h"
+#include "client/snapshot/erased_rows.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
 #include "common/base/resources.h"
 #include "common/base/sort_by_key.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
-#include "common/routing/erasure_log.h"
 #include "common/routing/storage_formats.h"
-#include "common/snapshot/erasures/collector.h"
 #include "common/snapshot/repository.h"
 #include "common/tensor_file/tensor_writer.h"
 #include "paramo/v1/manifest.pb.h"
@@ -134,27 +132,6 @@ absl::StatusOr<Index> IndexChanges(SnapshotReader& reader,
   return index;
 }
 
-// Makes deletions of the rows whose keys were erased after the cut.
-absl::Status LeaveOutErased(BlobStore& store, const v1::Manifest& manifest,
-                            const std::string& table, Index& index) {
-  erasure::StoreRuns runs(store);
-  PARAMO_RETURN_IF_ERROR(runs.Refresh());
-  const std::array<erasure::RunSource*, 1> sources = {&runs};
-  for (const std::string& log : ListErasureLogs(table)) {
-    erasure::Collector collector(erasure::LogPosition::Of(manifest, log));
-    PARAMO_RETURN_IF_ERROR(collector.Update(sources));
-    if (!collector.gap().ok()) {
-      return absl::FailedPreconditionError(absl::StrCat(
-          collector.gap().message(),
-          "; restore with --allow-erased-keys, and use `paramo table export`"));
-    }
-    for (auto& [key, version] : index) {
-      if (collector.keys().Contains(key)) version = {};
-    }
-  }
-  return absl::OkStatus();
-}
-
 absl::StatusOr<ExportedRows> WriteSparse(SnapshotReader& reader,
                                          const v1::ManifestTable& table,
                                          const Index& index,
@@ -255,10 +232,16 @@ absl::StatusOr<ExportedRows> Export(const std::string& name,
     PARAMO_ASSIGN_OR_RETURN(index, IndexChanges(reader, base, table));
   }
   if (dense) return WriteDense(reader, table, index, options.file);
-  PARAMO_RETURN_IF_ERROR(
-      Annotate(LeaveOutErased(*store, manifest, table.spec().name(), index),
-               "reading the erased keys"));
-  return WriteSparse(reader, table, index, origin, options);
+  ErasedRows erased(*store, manifest);
+  const TableAliases names = {table.spec().name()};
+  PARAMO_ASSIGN_OR_RETURN(const auto erased_keys, erased.Fetch({names}));
+  for (auto& [key, version] : index) {
+    if (erased_keys[0].Contains(key)) version = {};  // as a deletion
+  }
+  PARAMO_ASSIGN_OR_RETURN(ExportedRows done,
+                          WriteSparse(reader, table, index, origin, options));
+  done.warnings = erased.warnings();
+  return done;
 }
 
 }  // namespace

@@ -21,6 +21,7 @@
 #include "common/snapshot/repository.h"
 #include "paramo/checkpoint.h"
 #include "paramo/v1/manifest.pb.h"
+#include "paramo/v1/snapshot.pb.h"
 
 namespace paramo::client {
 namespace {
@@ -157,6 +158,13 @@ absl::StatusOr<bool> LoadRows(Cluster& cluster, const Table& target,
   const std::vector<TableAliases> names = {{options.table, target.name()}};
   PARAMO_ASSIGN_OR_RETURN(const auto sets, erasures.Fetch(names));
   const ErasedKeySet& erased = sets.front();
+  v1::PublishRestoreRequest source;  // it renames nothing
+  erasures.NameSource(names, source);
+  if (!options.dry_run && !source.source_tables().empty()) {
+    Core& core = cluster.core();
+    PARAMO_RETURN_IF_ERROR(
+        core.control().PublishRestore(source, core.Deadline({})).status());
+  }
   const int64_t now = date.unix_seconds();
   const int64_t age = now - manifest.created_unix_ms() / 1000;
   RowMerger merger(

@@ -96,6 +96,7 @@ class Staging {
   absl::Status Publish(const std::vector<uint32_t>& ids, StagedLoad& load,
                        const ErasedRows& erased) {
     request_.set_erasure_count(erased.erasure_count());
+    erased.NameSource(erased.ListAliases(manifest_), request_);
     for (int i = 0; i < request_.tables_size(); ++i) {
       request_.mutable_tables(i)->set_staging_id(ids[i]);
     }
@@ -195,7 +196,14 @@ absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
   PARAMO_ASSIGN_OR_RETURN(RestorePlan plan, staging.Plan());
   PARAMO_RETURN_IF_ERROR(ToAbsl(plan.refusal));
   // A refusal must leave an earlier stage as it is.
-  PARAMO_RETURN_IF_ERROR(erased.Fetch(erased.ListAliases(manifest)).status());
+  const std::vector<TableAliases> names = erased.ListAliases(manifest);
+  PARAMO_ASSIGN_OR_RETURN(const auto erased_keys, erased.Fetch(names));
+  for (size_t i = 0; i < names.size(); ++i) {
+    if (erased_keys[i].empty()) continue;
+    info.warnings.push_back(
+        absl::StrCat("left out the keys of ", names[i][0],
+                     " that were erased after the snapshot"));
+  }
   PARAMO_ASSIGN_OR_RETURN(const auto ids, load.Load(manifest));
   gaps.append_range(erased.warnings());
   for (std::string& warning : load.WarnOfOtherStages()) {

@@ -18,6 +18,7 @@
 #include "common/scoring/limits.h"
 #include "common/scoring/spellings.h"
 #include "common/text/feature_key.h"
+#include "common/text/rounded_ids.h"
 #include "common/text/unicode.h"
 
 namespace paramo::scoring {
@@ -37,11 +38,9 @@ bool IsNullWord(absl::string_view text) {
   return std::ranges::contains(kNullWords, text);
 }
 
-// pandas converts 64-bit integers to doubles if their column has a null.
 bool MayBeRoundedInteger(const Element& element) {
   const auto* value = std::get_if<double>(&element);
-  return value != nullptr && std::abs(*value) >= 0x1p53 &&
-         std::abs(*value) <= 0x1p64;
+  return value != nullptr && MayBeRoundedId(*value);
 }
 
 }  // namespace

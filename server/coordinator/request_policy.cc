@@ -70,6 +70,9 @@ absl::Status CheckRequestScope(const tls::Identity& caller,
   for (const auto& table : request.tables()) {
     PARAMO_RETURN_IF_ERROR(caller.CheckName(table.name()));
   }
+  for (const std::string& table : request.source_tables()) {
+    PARAMO_RETURN_IF_ERROR(caller.CheckName(table));
+  }
   for (const v1::ManifestJob& job : request.jobs()) {
     PARAMO_RETURN_IF_ERROR(caller.CheckName(job.name()));
   }

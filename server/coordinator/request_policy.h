@@ -132,7 +132,9 @@ template <typename Request>
 std::vector<std::string> DescribeForAudit(Request request) {
   if constexpr (requires { request.url(); }) {
     // An invalid URL may contain a password.
-    if (!NormalizeStoreUrl(request.url()).ok()) request.set_url("(invalid)");
+    if (!request.url().empty() && !NormalizeStoreUrl(request.url()).ok()) {
+      request.set_url("(invalid)");
+    }
   }
   return {OneLineText(request)};
 }

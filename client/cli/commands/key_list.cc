@@ -40,8 +40,7 @@ absl::Status KeyList::Add(absl::string_view text) {
     keys.push_back(key);
   } else {
     return absl::InvalidArgumentError(
-        absl::StrCat("expected a 64-bit integer, not ", Quoted(text),
-                     "; for a value of a built-in model, add --column NAME"));
+        absl::StrCat("expected a 64-bit integer, not ", Quoted(text)));
   }
   return absl::OkStatus();
 }
@@ -63,7 +62,12 @@ absl::Status KeyList::AddLines(absl::string_view text) {
     } else if (!column.empty()) {
       status = CheckIsLoneValue(line, column, is_first);
     }
-    if (status.ok()) status = Add(line);
+    if (status.ok() && !(status = Add(line)).ok()) {
+      status = absl::InvalidArgumentError(absl::StrCat(
+          status.message(),
+          "; remove any header, quotes, commas and decimals, unless these are "
+          "values of a built-in model, which need --column NAME"));
+    }
     if (!status.ok()) return Annotate(status, absl::StrCat("line ", number));
     is_first = false;
   }

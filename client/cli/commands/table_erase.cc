@@ -54,7 +54,11 @@ absl::Status ReadKeyFlags(const Args& args, EraseArguments& given) {
     PARAMO_RETURN_IF_ERROR(CheckNoCommaInValues(args));
   }
   for (const std::string& key : given.keys) {
-    PARAMO_RETURN_IF_ERROR(Annotate(given.list.Add(key), "--key"));
+    const absl::Status added = given.list.Add(key);
+    if (added.ok()) continue;
+    return absl::InvalidArgumentError(absl::StrCat(
+        "--key: ", added.message(),
+        "; only a built-in model takes other values, with --column NAME"));
   }
   return absl::OkStatus();
 }
@@ -90,17 +94,18 @@ void DeclareEraseFlags(Config& config, EraseArguments& given) {
       .FlagOnly();
   config
       .Texts("store", given.options.stores,
-             "also record the erasure in this store of copies; repeatable")
+             "this store also gets erasures from now on; repeatable")
       .Unit("URL")
       .FlagOnly();
   config
       .Texts("forget-store", given.options.forget_stores,
-             "this store is gone, and gets no more erasures; repeatable")
+             "stop writing erasures to this store, and to missing ones below "
+             "it; repeatable")
       .Unit("URL")
       .FlagOnly();
   config
       .Switch("no-other-stores", given.options.no_other_stores,
-              "the cluster has lost track of no store except those of --store")
+              "for all tables, the cluster lacks only the stores of --store")
       .FlagOnly();
   config
       .Duration("wait", given.wait,
@@ -118,8 +123,10 @@ int ShowErasure(const std::string& table, const ClusterFlags& flags,
   for (const std::string& line : result.warnings) PrintErasureNote(line);
   std::string text;
   if (result.keys > 0) {
-    absl::StrAppend(&text, "keys that had a row: ", result.found, " of ",
-                    result.keys, "\n");
+    absl::StrAppend(
+        &text, "keys that had a row: ", result.found, " of ", result.keys,
+        result.is_repeat ? "; an earlier erasure has named each of them\n"
+                         : "\n");
   }
   absl::StrAppend(
       &text, "erased the deleted rows of ",
@@ -141,6 +148,7 @@ int ShowErasure(const std::string& table, const ClusterFlags& flags,
                   {{"table", table},
                    {"keys", result.keys},
                    {"found", result.found},
+                   {"is_repeat", result.is_repeat},
                    {"retired_servers", result.retired_servers},
                    {"stores", ListCell(result.stores)}});
 }

@@ -151,6 +151,7 @@ int RunSnapshotExport(const Args& args) {
     options.progress = progress;
     const auto done = ExportSnapshot(flags.name, flags.url, options);
     if (!done.ok()) return Fail(done.status());
+    PrintWarnings(done->warnings);
     return ShowDone(
         flags.format,
         absl::StrCat("wrote ", options.file, ": ", Thousands(done->rows),

@@ -17,12 +17,14 @@ inline namespace sdk {
 struct EraseOptions {
   // The cluster no longer has the table, but snapshots or versions may.
   bool dropped = false;
-  // Further stores, such as those with copies. This process writes to them.
+  // Further stores, such as those with copies. This process writes to them, and
+  // the cluster remembers them for later erasures.
   std::vector<std::string> stores = {};
-  // Stores that the cluster has written to, and that get no more erasures.
+  // Stores that get no more erasures. That includes the missing stores below
+  // these URLs.
   std::vector<std::string> forget_stores = {};
-  // For a cluster that has lost track of its stores: only `stores` are missing.
-  // If there are none, that holds for all tables and for later erasures.
+  // For a cluster that has lost track of its stores: for all tables, it lacks
+  // only `stores`.
   bool no_other_stores = false;
   std::chrono::milliseconds timeout{10'000};  // for a process to respond
   std::chrono::milliseconds wait{3'600'000};  // for the servers and the stores
@@ -38,6 +40,7 @@ struct ErasureResult {
   std::vector<std::string> stores;         // that have the record now
   uint64_t keys = 0;                       // distinct ones
   uint64_t found = 0;                      // of `keys`, those that had a row
+  bool is_repeat = false;        // none had a row, and all were erased before
   uint32_t retired_servers = 0;  // that are down for good, and were not purged
   // Each names a place that may still hold the keys, and what to do.
   std::vector<std::string> warnings;
@@ -50,13 +53,14 @@ struct ErasureResult {
 // Shapes:  keys [n] u64, any order, with or without repeats.
 // Effects: it is safe to interrupt or to repeat. It is complete only if it
 //          succeeds.
-// Errors:  NOT_FOUND           no such table, unless `dropped`
-//          INVALID_ARGUMENT    a dense tensor, a model's name, or a number that
-//                              is no key of the built-in model
+// Errors:  NOT_FOUND           no such table; with `dropped`, no store has it
+//          INVALID_ARGUMENT    a dense tensor, a model's name, a number that
+//                              is no key of the built-in model, or a value
+//                              that is missing or may have been rounded
 //          RESOURCE_EXHAUSTED  the table's record is full; nothing was deleted
-//          ABORTED             a server or a store has not finished, the
-//                              cluster has lost track of its stores, or a key
-//                              was written again; the message says which
+//          ABORTED             a server or a store has not finished, a store
+//                              is missing, the cluster has lost track of its
+//                              stores, or a key was written again
 //          PERMISSION_DENIED   the certificate is not an admin's, or has a
 //          prefix
 // Threads: any. Blocks.

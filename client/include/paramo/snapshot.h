@@ -213,6 +213,7 @@ struct ExportOptions {
 struct ExportedRows {
   uint64_t rows = 0;
   uint64_t deleted = 0;
+  std::vector<std::string> warnings = {};  // why it may have erased keys
 };
 
 // Writes the values of one table of a snapshot to a file.

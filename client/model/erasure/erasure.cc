@@ -64,10 +64,15 @@ std::string DescribeUnlistedStores(const std::vector<std::string>& reached) {
       "cluster has lost track of its stores, as after `cluster recover`, an "
       "upgrade or 512 stores. The erasure has reached ",
       reached.empty() ? "none" : Printable(absl::StrJoin(reached, ", "), 4096),
-      ". Repeat it with --store URL for each other store, and with "
-      "--no-other-stores or no_other_stores=True. Without --store, that flag "
-      "states for all tables that no store is missing");
+      ". Repeat it with --store URL for each other store of any table, and "
+      "with --no-other-stores or no_other_stores=True");
 }
+
+constexpr char kStoreRemedies[] =
+    "The rows are deleted. Mount or repair each such store, and repeat the "
+    "erasure; add --store URL if only this host can write to it. If a store is "
+    "gone for good, or is not this cluster's to change, add --forget-store URL "
+    "or forget_stores=. A folder's URL covers the missing stores in it";
 
 class Eraser {
  public:
@@ -89,6 +94,12 @@ class Eraser {
     if (!failures_.empty()) {
       return absl::AbortedError(absl::StrJoin(failures_, "\n"));
     }
+    if (scope_.tables.empty() && !scope_.keys.empty() &&
+        result_.stores.empty()) {
+      return absl::NotFoundError(absl::StrCat(
+          "neither the cluster nor a snapshot in its stores has a table named ",
+          request_.table, "; check the name, or add --store URL"));
+    }
     WarnOfOtherTables();
     for (const Table& table : scope_.tables)
       result_.tables.push_back(table.name());
@@ -105,26 +116,33 @@ class Eraser {
     PARAMO_ASSIGN_OR_RETURN(const auto stored,
                             FindStoredKeys(scope_.tables, scope_.keys));
     result_.found = stored.size();
-    PARAMO_RETURN_IF_ERROR(CheckNoRawIds(stored));
+    PARAMO_RETURN_IF_ERROR(ReviewKeysWithoutRows(stored));
     return logs_.Announce(scope_.logs, scope_.keys);
   }
 
-  // A number is a hashed key of the model if it has a row, or has been erased.
-  absl::Status CheckNoRawIds(const std::vector<uint64_t>& stored) {
-    if (!scope_.may_be_raw_ids || stored.size() == scope_.keys.size()) {
-      return absl::OkStatus();
-    }
+  // A key that may be a mistake needs a row, or an earlier erasure.
+  absl::Status ReviewKeysWithoutRows(const std::vector<uint64_t>& stored) {
+    auto doubtful = scope_.may_be_raw_ids ? scope_.keys : scope_.rounded_keys;
+    std::erase_if(doubtful, [&](uint64_t key) {
+      return std::ranges::binary_search(stored, key);
+    });
+    if (doubtful.empty() && !stored.empty()) return absl::OkStatus();
     PARAMO_ASSIGN_OR_RETURN(const auto earlier, logs_.FetchKeys(scope_.logs));
-    for (const uint64_t key : scope_.keys) {
-      if (std::ranges::binary_search(stored, key) || earlier.Contains(key)) {
-        continue;
-      }
+    const auto was_erased = [&](uint64_t key) { return earlier.Contains(key); };
+    result_.is_repeat =
+        stored.empty() && std::ranges::all_of(scope_.keys, was_erased);
+    const auto unknown = std::ranges::find_if_not(doubtful, was_erased);
+    if (unknown == doubtful.end()) return absl::OkStatus();
+    if (scope_.may_be_raw_ids) {
       return absl::InvalidArgumentError(absl::StrCat(
-          "the keys of a built-in model are hashes, and ", key,
+          "the keys of a built-in model are hashes, and ", *unknown,
           " is not one of them; to erase a value of the data, add --column "
           "NAME"));
     }
-    return absl::OkStatus();
+    return absl::InvalidArgumentError(absl::StrCat(
+        DescribeErasedKey(request_, scope_, *unknown),
+        " has no row, and a float or a spreadsheet may have rounded it; take "
+        "the ids from their source as text or as integers"));
   }
 
   // A restore that was published before the confirmation has not applied it.
@@ -183,7 +201,6 @@ class Eraser {
     return absl::OkStatus();
   }
 
-  // Stores are often deleted, so a missing one does not fail the erasure.
   absl::Status AwaitStores() {
     PARAMO_ASSIGN_OR_RETURN(StoreOutcomes stores, stores_.Finish());
     const bool may_lack_stores = stores.erase("") > 0;
@@ -192,13 +209,14 @@ class Eraser {
         result_.stores.push_back(url);
         continue;
       }
-      (absl::IsNotFound(outcome) ? result_.warnings : failures_)
-          .push_back(absl::StrCat("the store ", Printable(url),
-                                  " lacks the erasure: ", outcome.message(),
-                                  "; repeat the erasure once it works, or add "
-                                  "--forget-store if it is gone for good"));
+      failures_.push_back(
+          absl::StrCat("the store ", Printable(url, 4096),
+                       " lacks the erasure: ", outcome.message()));
     }
-    if (may_lack_stores && !options_.no_other_stores) {
+    if (result_.stores.size() < stores.size()) {
+      failures_.emplace_back(kStoreRemedies);
+    }
+    if (may_lack_stores) {
       failures_.push_back(DescribeUnlistedStores(result_.stores));
     }
     return absl::OkStatus();

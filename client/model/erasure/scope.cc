@@ -17,6 +17,7 @@
 #include "common/model/schema_rows.h"
 #include "common/routing/erasure_log.h"
 #include "common/text/feature_key.h"
+#include "common/text/rounded_ids.h"
 #include "common/text/unicode.h"
 
 namespace paramo::model {
@@ -70,8 +71,14 @@ absl::StatusOr<std::vector<uint64_t>> ComputeValueKeys(
   const uint64_t column = ColumnKey(request.column, format.key_version);
   std::vector<uint64_t> keys;
   keys.reserve(request.values.size());
+  const uint64_t missing = CategoryKey(column, "", format.key_version);
   for (const std::string& value : request.values) {
     keys.push_back(CategoryKey(column, value, format.key_version));
+    if (keys.back() != missing) continue;
+    return absl::InvalidArgumentError(absl::StrCat(
+        Quoted(value),
+        " stands for a missing value, whose row many examples share; remove "
+        "it from the list"));
   }
   return keys;
 }
@@ -151,6 +158,10 @@ absl::StatusOr<ErasureScope> FindColumnScope(Cluster& cluster,
   ErasureScope scope;
   PARAMO_ASSIGN_OR_RETURN(scope.value_keys, ComputeValueKeys(*schema, request));
   scope.keys = scope.value_keys;
+  for (size_t i = 0; i < request.values.size(); ++i) {
+    if (!MayBeRoundedId(request.values[i])) continue;
+    scope.rounded_keys.push_back(scope.value_keys[i]);
+  }
   PARAMO_RETURN_IF_ERROR(AddKeyTables(cluster, prefix, scope));
   return scope;
 }

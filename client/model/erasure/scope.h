@@ -31,6 +31,7 @@ struct ErasureScope {
   std::set<std::string> owners;         // the models that have the tables
   // The model's keys are hashes, but the request gave them as numbers.
   bool may_be_raw_ids = false;
+  std::vector<uint64_t> rounded_keys;  // of values that may have lost digits
 };
 
 // The keys of a built-in model are erased from all its tables.

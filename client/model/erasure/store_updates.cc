@@ -8,8 +8,10 @@
 #include "client/core/core.h"
 #include "client/model/names.h"
 #include "client/model/version_store.h"
+#include "client/snapshot/results.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/snapshot/erasures/store_survey.h"
 #include "common/snapshot/repository.h"
 #include "common/versions/registry.h"
 #include "paramo/v1/snapshot.pb.h"
@@ -51,6 +53,17 @@ std::vector<std::string> ListVersionFolders(Cluster& cluster,
   return folders;
 }
 
+bool IsMissingStore(const std::string& url) {
+  const auto store = OpenBlobStore(url);
+  return store.ok() && absl::IsNotFound(erasure::CheckIsStore(**store));
+}
+
+bool IsInFolders(const std::string& url, const std::set<std::string>& folders) {
+  return std::ranges::any_of(folders, [&](const std::string& folder) {
+    return (url + "/").starts_with(folder + "/");
+  });
+}
+
 bool IsUnfinished(const StoreOutcomes::value_type& store) {
   return absl::IsDeadlineExceeded(store.second);
 }
@@ -58,44 +71,65 @@ bool IsUnfinished(const StoreOutcomes::value_type& store) {
 }  // namespace
 
 absl::Status StoreUpdates::FindOwnTargets(const ErasureScope& scope) {
+  for (const std::string& url : options_.forget_stores) {
+    PARAMO_ASSIGN_OR_RETURN(const auto normalized, NormalizeStoreUrl(url));
+    forgotten_.insert(normalized);
+  }
+  // That option speaks for all tables, so the list needs every model's folder.
+  std::set<std::string> listed = scope.owners;
+  if (options_.no_other_stores && !options_.stores.empty()) {
+    const auto models = ListModels(cluster_);
+    PARAMO_RETURN_IF_ERROR(client::ToAbsl(models.status()));
+    for (const ModelInfo& model : *models) listed.insert(model.name);
+  }
   for (const std::string& url : options_.stores) {
-    PARAMO_ASSIGN_OR_RETURN(const auto folders,
-                            ListUsedFolders(url, scope.owners));
-    if (folders.empty()) {
+    PARAMO_ASSIGN_OR_RETURN(const auto all, ListUsedFolders(url, listed));
+    if (all.empty()) {
       return absl::NotFoundError(
           absl::StrCat("the store ", Printable(url),
                        " has no snapshots, and no versions of the model"));
     }
-    for (const std::string& folder : folders) own_[folder];
+    added_.insert_range(all);
+    PARAMO_ASSIGN_OR_RETURN(const auto own, ListUsedFolders(url, scope.owners));
+    targets_.insert_range(own);
   }
   return absl::OkStatus();
 }
 
 absl::Status StoreUpdates::Start(LogCounts logs, const ErasureScope& scope) {
   logs_ = std::move(logs);
+  is_dropped_ = scope.tables.empty();
+  v1::ShareErasuresRequest request;
+  request.set_is_first(true);
+  request.mutable_forget_stores()->Add(forgotten_.begin(), forgotten_.end());
+  PARAMO_ASSIGN_OR_RETURN(const StoreOutcomes known, Poll(request));
   const auto is_shared = [&](const auto& log) { return logs_.contains(log); };
-  if (std::ranges::none_of(scope.logs, is_shared)) own_.clear();
-  PARAMO_ASSIGN_OR_RETURN(const StoreOutcomes known, Poll(/*is_first=*/true));
-  if (std::ranges::any_of(scope.logs, is_shared)) {
-    for (const std::string& folder : ListVersionFolders(cluster_, scope)) {
-      const auto names_folder = [&](const std::string& url) {
-        return NormalizeStoreUrl(url).value_or(url) == folder;
-      };
-      if (!known.contains(folder) &&
-          std::ranges::none_of(options_.forget_stores, names_folder)) {
-        own_[folder];
-      }
-    }
+  if (std::ranges::none_of(scope.logs, is_shared)) return absl::OkStatus();
+  for (const std::string& folder : ListVersionFolders(cluster_, scope)) {
+    if (known.contains(folder) || forgotten_.contains(folder)) continue;
+    // A complete list lacks a missing store because it has been forgotten.
+    if (!known.contains("") && IsMissingStore(folder)) continue;
+    targets_.insert(folder);
+    if (known.contains("")) added_.insert(folder);
   }
-  for (auto& [url, outcome] : own_) outcome = CopyLogs(url, scope);
+  for (const std::string& url : targets_) {
+    const absl::StatusOr<bool> copied = CopyLogs(url, scope);
+    if (copied.value_or(true)) own_[url] = copied.status();
+  }
   return absl::OkStatus();
 }
 
 absl::StatusOr<StoreOutcomes> StoreUpdates::Finish() {
+  PARAMO_ASSIGN_OR_RETURN(StoreOutcomes stores, Await());
+  PARAMO_RETURN_IF_ERROR(AmendList(stores));
+  return stores;
+}
+
+absl::StatusOr<StoreOutcomes> StoreUpdates::Await() {
   const Deadline deadline = patience_.StartWait();
   absl::Duration noted_at = patience_.clock().Now();
   while (true) {
-    PARAMO_ASSIGN_OR_RETURN(StoreOutcomes stores, Poll(/*is_first=*/false));
+    PARAMO_ASSIGN_OR_RETURN(StoreOutcomes stores, Poll({}));
     for (const auto& [url, outcome] : own_) {
       if (outcome.ok() || !stores.contains(url)) stores[url] = outcome;
     }
@@ -112,19 +146,28 @@ absl::StatusOr<StoreOutcomes> StoreUpdates::Finish() {
   }
 }
 
-absl::StatusOr<StoreOutcomes> StoreUpdates::Poll(bool is_first) {
+absl::Status StoreUpdates::AmendList(StoreOutcomes& stores) {
+  v1::ShareErasuresRequest request;  // without a count, so it starts no copy
+  for (const std::string& url : added_) {
+    if (!forgotten_.contains(url)) request.add_add_stores(url);
+  }
+  for (const auto& [url, outcome] : stores) {
+    if (absl::IsNotFound(outcome) && IsInFolders(url, forgotten_)) {
+      request.add_forget_stores(url);
+    }
+  }
+  if (options_.no_other_stores) request.add_forget_stores("");
+  if (logs_.empty() || request.ByteSizeLong() == 0) return absl::OkStatus();
+  for (const std::string& url : request.forget_stores()) stores.erase(url);
+  request.set_log(logs_.begin()->first);
+  client::Control& control = cluster_.core().control();
+  return control.ShareErasures(request, patience_.timeout()).status();
+}
+
+absl::StatusOr<StoreOutcomes> StoreUpdates::Poll(
+    v1::ShareErasuresRequest request) {
   StoreOutcomes stores;
-  v1::ShareErasuresRequest request;
-  request.set_is_first(is_first);
-  for (const std::string& url : options_.forget_stores) {
-    PARAMO_ASSIGN_OR_RETURN(*request.add_forget_stores(),
-                            NormalizeStoreUrl(url));
-  }
-  // The coordinator does not learn the stores of the options, so the next
-  // erasure must name them again.
-  if (is_first && options_.no_other_stores && options_.stores.empty()) {
-    request.add_forget_stores("");
-  }
+  request.set_searches_stores(is_dropped_);
   for (const auto& [log, count] : logs_) {
     request.set_log(log);
     request.set_count(count);
@@ -142,15 +185,23 @@ absl::StatusOr<StoreOutcomes> StoreUpdates::Poll(bool is_first) {
   return stores;
 }
 
-absl::Status StoreUpdates::CopyLogs(const std::string& url,
-                                    const ErasureScope& scope) {
+absl::StatusOr<bool> StoreUpdates::CopyLogs(const std::string& url,
+                                            const ErasureScope& scope) {
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
+  PARAMO_RETURN_IF_ERROR(erasure::CheckIsStore(*store));
+  if (is_dropped_) {
+    PARAMO_ASSIGN_OR_RETURN(
+        const bool has_table,
+        erasure::HasTablesOfLog(*store, *scope.logs.begin(),
+                                erasure::Survey::kAllVersions));
+    if (!has_table) return false;
+  }
   client::ClusterRuns source(cluster_, options_.cancelled);
   erasure::StoreRuns target(*store);
   for (const std::string& log : scope.logs) {
     PARAMO_RETURN_IF_ERROR(target.CopyFrom(source, log));
   }
-  return absl::OkStatus();
+  return true;
 }
 
 }  // namespace paramo::model

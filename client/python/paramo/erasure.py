@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import codecs
 import dataclasses
+import io
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from paramo import _core as core
@@ -25,6 +27,7 @@ class Erasure:
         found: how many of them had a row.
         stores: the URLs of the stores that have the record now.
         warnings: each names a place that may still hold the keys.
+        is_repeat: no key had a row, and all were erased before.
     """
 
     tables: list[str]
@@ -32,6 +35,7 @@ class Erasure:
     found: int
     stores: list[str]
     warnings: list[str]
+    is_repeat: bool = False
 
 
 class ErasureMethods:
@@ -62,22 +66,22 @@ class ErasureMethods:
             table: a table's name, or with `column` that of a built-in model.
             keys: integers, or with `column` values as `feature_key` takes them.
             dropped: the table no longer exists, but snapshots have it.
-            stores: further stores, such as those with copies.
-            forget_stores: stores that are gone, and get no more erasures.
-            no_other_stores: the cluster has lost track of no store except
-                `stores`. Without those, it holds for all later erasures.
+            stores: further stores, such as those with copies. The cluster
+                remembers them.
+            forget_stores: stores that get no more erasures, with the missing
+                stores below these URLs.
+            no_other_stores: for all tables, the cluster lacks only `stores`.
             wait: the seconds that the servers, and then the stores, may take.
 
         Raises:
             ResourceExhausted: the table's record is full; nothing was erased.
-            Aborted: a server or a store has not finished, or a key was written
-                again. Do what the message says, and repeat the call.
+            Aborted: a server or a store has not finished, a store is missing,
+                or a key was written again. Do what the message says, and
+                repeat the call.
         """
         context = Context("erase", table)
-        if column and isinstance(keys, (str, bytes)):
-            raise context.invalid("keys is one value", "pass a list of values")
         numbers = b"" if column else keys_of(keys, context).tobytes()
-        values = [_cell(value) for value in keys] if column else []
+        values = _values(keys, column, context) if column else []
         self._before_write()
         return Erasure(
             **core.erase(
@@ -93,6 +97,29 @@ class ErasureMethods:
                 round(wait * 1000),
             )
         )
+
+
+def _values(keys: Any, column: str, context: Context) -> list[bytes]:
+    """Refuses what could be misread, because its rows would stay unnoticed."""
+    if isinstance(keys, (str, bytes)):
+        raise context.invalid("keys is one value", "pass a list of values")
+    if isinstance(keys, (io.IOBase, Mapping)) or getattr(keys, "ndim", 1) != 1:
+        raise context.invalid(
+            f"keys is a {type(keys).__name__}",
+            "pass a list of values, or one column; `paramo table erase "
+            "--keys-from` reads a file",
+        )
+    if str(getattr(keys, "dtype", "")).lower() in ("float16", "float32"):
+        raise context.invalid(
+            f"keys has type {keys.dtype}, which rounds long ids",
+            "take the ids from their source as text or as integers",
+        )
+    values = [_cell(value).removeprefix(codecs.BOM_UTF8) for value in keys]
+    if values and values[0].strip().lower() == column.encode().lower():
+        raise context.invalid(
+            "the first value is the name of the column", "remove the header"
+        )
+    return values
 
 
 def _urls(stores: Stores) -> list[str]:

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import json
 import os
+import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
@@ -189,8 +190,11 @@ class SnapshotStore:
         whole, as `value`. A table with 16-bit storage has `values` of that
         type, except that .npz holds bf16 values as float32.
         """
-        return ExportedRows(*core.export_snapshot(
-            name, self.url, table, _text(file), since or "", _adapt(progress)))
+        rows, deleted, problems = core.export_snapshot(
+            name, self.url, table, _text(file), since or "", _adapt(progress))
+        for problem in problems:
+            warnings.warn(problem, stacklevel=2)
+        return ExportedRows(rows, deleted)
 
 
 class SnapshotMethods:
@@ -288,11 +292,11 @@ class SnapshotMethods:
 
         It reads only the manifest, so it does not detect damaged rows.
         """
-        steps, warnings, refusal = core.plan_restore(
+        steps, notes, refusal = core.plan_restore(
             self._core, name, _text(url), _names(tables), dict(rename or {}),
             prefix, overwrite, jobs, _choice(newer_jobs),
             _names(models, "models"))
-        return RestorePlan([RestoreStep(*step) for step in steps], warnings,
+        return RestorePlan([RestoreStep(*step) for step in steps], notes,
                            refusal)
 
     def set_snapshot_schedule(self, name: str, url: Location | SnapshotStore, *,

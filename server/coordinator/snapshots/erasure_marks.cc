@@ -39,8 +39,9 @@ void ErasureMarks::Mark(const v1::ClusterState& state,
   }
 }
 
-void ErasureMarks::CopyLogs(const v1::ClusterState& state,
-                            ErasureSharer& sharer, v1::Manifest& manifest) {
+absl::Status ErasureMarks::CopyLogs(const v1::ClusterState& state,
+                                    ErasureSharer& sharer,
+                                    v1::Manifest& manifest) {
   const std::set<std::string> logs = ListLogsOfTables(manifest);
   for (const v1::ErasureLog& log : state.erasure_logs()) {
     const auto is_newest = [&](const erasure::RunFile& file) {
@@ -52,10 +53,17 @@ void ErasureMarks::CopyLogs(const v1::ClusterState& state,
     }
     const absl::Status copied = sharer.Copy(log.name(), runs_);
     if (copied.ok()) continue;
-    manifest.add_warnings(absl::StrCat(
-        "the store lacks a part of ", log.name(), ": ",
-        Printable(copied.message()), "; `paramo table erase` copies it again"));
+    const std::string problem =
+        absl::StrCat("the store lacks a part of ", log.name(), ": ",
+                     Printable(copied.message()));
+    if (!std::ranges::contains(manifest.erasure_marks(), log.newest(),
+                               &v1::ErasureMark::id)) {
+      return absl::AbortedError("keys were erased after the cut, and " +
+                                problem);
+    }
+    manifest.add_warnings(problem + "; `paramo table erase` copies it again");
   }
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

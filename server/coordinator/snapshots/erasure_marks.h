@@ -34,9 +34,10 @@ class ErasureMarks {
             v1::Manifest& manifest) const;
 
   // Copies the erasures of `state` that concern the manifest's tables. A
-  // failure adds a warning to the manifest.
-  void CopyLogs(const v1::ClusterState& state, ErasureSharer& sharer,
-                v1::Manifest& manifest);
+  // failure adds a warning to the manifest, if the snapshot lacks their rows.
+  // Errors: ABORTED  it may have such rows, so it needs a later cut
+  absl::Status CopyLogs(const v1::ClusterState& state, ErasureSharer& sharer,
+                        v1::Manifest& manifest);
 
  private:
   BlobStore& store_;

@@ -1,40 +1,26 @@
 #include "server/coordinator/snapshots/erasure_sharer.h"
 
 #include <algorithm>
-#include <ranges>
+#include <set>
 
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/routing/erasure_log.h"
 #include "common/snapshot/erasures/run_source.h"
-#include "common/snapshot/repository.h"
 #include "paramo/v1/monitor.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "server/coordinator/core.h"
-#include "server/coordinator/snapshots/erasure_marks.h"
+#include "server/coordinator/snapshots/schedules.h"
 #include "server/coordinator/snapshots/written_stores.h"
+#include "server/coordinator/validate.h"
 
 namespace paramo {
 namespace {
 
-// The versions of a model rarely differ in their tables.
-constexpr size_t kSurveyedVersionsMax = 16;
-
-absl::StatusOr<bool> HasTablesOfLog(BlobStore& store, const std::string& log) {
-  const SnapshotRepository repository(store);
-  PARAMO_ASSIGN_OR_RETURN(const auto names, repository.Names());
-  size_t versions = 0;
-  for (const std::string& name : names | std::views::reverse) {
-    if (name.starts_with("version-") && ++versions > kSurveyedVersionsMax) {
-      continue;
-    }
-    const auto manifest = repository.Load(name);
-    if (absl::IsNotFound(manifest.status())) continue;
-    if (!manifest.ok() || ListLogsOfTables(*manifest).contains(log))
-      return true;
-  }
-  return false;
-}
+constexpr char kNoConsent[] =
+    "a trainer has loaded the table from it, and the cluster writes there only "
+    "if you name it with --store";
 
 v1::WrittenStores UpdateWrittenStores(Core& core,
                                       const v1::ShareErasuresRequest& request) {
@@ -47,6 +33,9 @@ v1::WrittenStores UpdateWrittenStores(Core& core,
       if (request.is_first() && !status.last_snapshot().empty()) {
         NoteWrittenStore(status.schedule().url(), {}, list);
       }
+    }
+    for (const std::string& url : request.add_stores()) {
+      NoteNamedStore(url, list);
     }
     for (const std::string& url : request.forget_stores()) {
       ForgetWrittenStore(url, list);
@@ -75,6 +64,9 @@ absl::Status ErasureSharer::Poll(Core& core,
   if (!core.erasure_logs().Contains(log)) {
     return absl::NotFoundError("there is no erasure log " + Printable(log));
   }
+  for (const std::string& url : request.add_stores()) {
+    PARAMO_RETURN_IF_ERROR(ValidateStoreUrl(url));
+  }
   const v1::WrittenStores stores = UpdateWrittenStores(core, request);
   const MutexLock lock(mu_);
   std::erase_if(tasks_, [&](const auto& entry) {
@@ -91,18 +83,22 @@ absl::Status ErasureSharer::Poll(Core& core,
         store.has_log_prefix() && log.starts_with(store.log_prefix());
     if (!has_tables && !store.has_unknown_tables()) continue;
     Task& task = tasks_[{log, store.url()}];
-    if (!task.is_running &&
-        (request.is_first() || task.count < request.count())) {
+    if (store.needs_consent()) {
+      task.copied = absl::PermissionDeniedError(kNoConsent);
+    } else if (!task.is_running &&
+               (request.is_first() || task.count < request.count())) {
+      std::optional<erasure::Survey> survey;
+      if (!has_tables) survey = erasure::Survey::kNewestVersions;
+      if (request.searches_stores()) survey = erasure::Survey::kAllVersions;
       task.count = request.count();
       task.is_running = true;
       // This joins the previous thread, which no longer takes the lock.
-      task.thread =
-          std::jthread([this, &task, url = store.url(), log, has_tables] {
-            absl::StatusOr<bool> copied = CopyTo(url, log, has_tables);
-            const MutexLock ending(mu_);
-            task.copied = std::move(copied);
-            task.is_running = false;
-          });
+      task.thread = std::jthread([this, &task, url = store.url(), log, survey] {
+        absl::StatusOr<bool> copied = CopyTo(url, log, survey);
+        const MutexLock ending(mu_);
+        task.copied = std::move(copied);
+        task.is_running = false;
+      });
     }
     if (!task.is_running && !task.copied.value_or(true)) continue;
     v1::ShareErasuresReply::Store& state = *reply.add_stores();
@@ -112,6 +108,26 @@ absl::Status ErasureSharer::Poll(Core& core,
     state.set_error_code(task.copied.status().raw_code());
     state.set_error(Printable(task.copied.status().message(), kErrorBytesMax));
   }
+  return absl::OkStatus();
+}
+
+absl::Status ErasureSharer::NoteSource(
+    Core& core, const tls::Identity& caller,
+    const v1::PublishRestoreRequest& request) const {
+  if (request.dry_run() || request.source_tables().empty()) {
+    return absl::OkStatus();
+  }
+  PARAMO_RETURN_IF_ERROR(ValidateStoreUrl(request.url()));
+  std::set<std::string> logs;
+  for (const std::string& table : request.source_tables()) {
+    PARAMO_RETURN_IF_ERROR(ValidateName("table name", table));
+    logs.insert_range(ListErasureLogs(table));
+  }
+  // With a list of locations, CopyTo refuses every other store.
+  const bool needs_consent = locations_.empty() && caller.role == tls::kTrainer;
+  core.snapshot_outcomes().EditWrittenStores([&](v1::WrittenStores& list) {
+    NoteLoadedStore(request.url(), logs, needs_consent, list);
+  });
   return absl::OkStatus();
 }
 
@@ -129,17 +145,19 @@ absl::Status ErasureSharer::Copy(const std::string& log,
   });
 }
 
-absl::StatusOr<bool> ErasureSharer::CopyTo(const std::string& url,
-                                           const std::string& log,
-                                           bool has_tables) {
+absl::StatusOr<bool> ErasureSharer::CopyTo(
+    const std::string& url, const std::string& log,
+    std::optional<erasure::Survey> survey) {
   const auto open = [allowed = locations_, url] {
     return OpenAllowedStore(allowed, url);
   };
   PARAMO_ASSIGN_OR_RETURN(const auto store, interrupter_.Open(open));
-  if (!has_tables) {
-    PARAMO_ASSIGN_OR_RETURN(has_tables, HasTablesOfLog(*store, log));
+  PARAMO_RETURN_IF_ERROR(erasure::CheckIsStore(*store));
+  if (survey) {
+    PARAMO_ASSIGN_OR_RETURN(const bool has_tables,
+                            erasure::HasTablesOfLog(*store, log, *survey));
+    if (!has_tables) return false;
   }
-  if (!has_tables) return false;
   erasure::StoreRuns runs(*store);
   PARAMO_RETURN_IF_ERROR(Copy(log, runs));
   return true;

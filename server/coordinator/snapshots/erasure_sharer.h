@@ -5,6 +5,7 @@
 #include <atomic>
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <string>
 #include <thread>
 #include <utility>
@@ -13,10 +14,13 @@
 #include "common/base/mutex.h"
 #include "common/blob/interruptible_store.h"
 #include "common/blob/store_locations.h"
+#include "common/snapshot/erasures/store_survey.h"
+#include "common/tls/identity.h"
 #include "server/copy/own_cluster.h"
 
 namespace paramo {
 namespace v1 {
+class PublishRestoreRequest;
 class ShareErasuresReply;
 class ShareErasuresRequest;
 }  // namespace v1
@@ -41,6 +45,11 @@ class ErasureSharer {
   absl::Status Poll(Core& core, const v1::ShareErasuresRequest& request,
                     v1::ShareErasuresReply& reply);
 
+  // Lists the store that a load has read, on the coordinator's loop.
+  // Errors: INVALID_ARGUMENT
+  absl::Status NoteSource(Core& core, const tls::Identity& caller,
+                          const v1::PublishRestoreRequest& request) const;
+
   // Blocks. Errors: those of CopyOwnErasures
   absl::Status Copy(const std::string& log, erasure::StoreRuns& store);
 
@@ -52,9 +61,9 @@ class ErasureSharer {
     std::jthread thread;
   };
 
-  // Unless `has_tables`, it first looks for the log's tables in the store.
+  // With `survey`, it first looks for the log's tables in the store.
   absl::StatusOr<bool> CopyTo(const std::string& url, const std::string& log,
-                              bool has_tables);
+                              std::optional<erasure::Survey> survey);
 
   const StoreLocations locations_;
   const StoreInterrupter interrupter_;

@@ -374,7 +374,8 @@ class Attempt final : private CutSubject {
       state = core.published();
       return absl::OkStatus();
     }));
-    erasures_.CopyLogs(*state, context_.erasures, manifest_);
+    PARAMO_RETURN_IF_ERROR(
+        erasures_.CopyLogs(*state, context_.erasures, manifest_));
     *progress_.mutable_warnings() = manifest_.warnings();
     return absl::OkStatus();
   }

@@ -61,6 +61,7 @@ void NoteWrittenStore(const std::string& url, const std::set<std::string>& logs,
     store.set_url(NormalizeStoreUrl(url).value_or(url));
     store.set_has_unknown_tables(logs.empty() || MayLackStores(list));
   }
+  store.clear_needs_consent();
   for (const std::string& log : logs) {
     if (!store.has_log_prefix()) store.set_log_prefix(log);
     std::string& prefix = *store.mutable_log_prefix();
@@ -75,6 +76,20 @@ void NoteWrittenStore(const std::string& url, const std::set<std::string>& logs,
              stores[0].url(), kWrittenStoresMax);
   stores.DeleteSubrange(0, 1);
   NoteUnlistedStores(list);
+}
+
+void NoteLoadedStore(const std::string& url, const std::set<std::string>& logs,
+                     bool needs_consent, v1::WrittenStores& list) {
+  const auto known = FindWrittenStore(url, list);
+  const bool has_consent =
+      known != list.mutable_stores()->end() && !known->needs_consent();
+  NoteWrittenStore(url, logs, list);
+  FindWrittenStore(url, list)->set_needs_consent(needs_consent && !has_consent);
+}
+
+void NoteNamedStore(const std::string& url, v1::WrittenStores& list) {
+  NoteWrittenStore(url, {}, list);
+  FindWrittenStore(url, list)->set_has_unknown_tables(true);
 }
 
 void NoteLostWrites(v1::WrittenStores& list) {

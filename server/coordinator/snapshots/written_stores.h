@@ -22,6 +22,15 @@ v1::WrittenStores& GetWrittenStores(v1::StoredSnapshots& outcomes);
 void NoteWrittenStore(const std::string& url, const std::set<std::string>& logs,
                       v1::WrittenStores& list);
 
+// Notes that tables with these logs are loaded from `url`. With
+// `needs_consent`, the cluster does not write to a store that only this call
+// has listed.
+void NoteLoadedStore(const std::string& url, const std::set<std::string>& logs,
+                     bool needs_consent, v1::WrittenStores& list);
+
+// Notes that an operator has named a store, which may have any table.
+void NoteNamedStore(const std::string& url, v1::WrittenStores& list);
+
 // Notes that any table may have been written to any store, listed or not.
 void NoteLostWrites(v1::WrittenStores& list);
 

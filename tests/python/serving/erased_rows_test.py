@@ -137,6 +137,22 @@ def test_an_attached_version_loses_the_row(cluster, name, tmp_path):
         assert served(ids)[1].all()
 
 
+def test_a_loaded_checkpoint_leads_erasures_to_its_store(
+    cluster, name, tmp_path
+):
+    torch = pytest.importorskip("torch")
+    paramo_torch = pytest.importorskip("paramo.torch")
+    options = {"name": name, "snapshots": tmp_path}
+    saved = paramo_torch.Embedding(None, 2, cluster=cluster, **options)
+    saved(torch.tensor([1, 2]))
+    state = saved.state_dict()
+    with paramo.connect(paramo.LocalCluster(shards=1)) as other:
+        loaded = paramo_torch.Embedding(None, 2, cluster=other, **options)
+        loaded(torch.tensor([1]))
+        loaded.load_state_dict(state)
+        assert other.erase(name, [1]).stores == [str(tmp_path)]
+
+
 def test_a_model_from_a_snapshot_or_a_checkpoint_obeys(cluster, name, tmp_path):
     torch = pytest.importorskip("torch")
     paramo_torch = pytest.importorskip("paramo.torch")

@@ -199,9 +199,23 @@ def test_a_built_in_model_is_erased_by_value(
         ([name, "--column=usr", "--key=43"], "it has user"),
         ([name, "--column=user", "--key", "43,44"], "a comma"),
         ([name, "--column=user"], "add --key"),
+        ([name, "--column=user", "--key=1.23457E+11"], "may have rounded"),
         (["nobody", "--column=user", "--key=43"], "has no logistic"),
     ]:
         assert message in cli_error(nodes, "table", "erase", *arguments)
+    with open("day.csv") as file:
+        for values, message in [
+            (file, "keys is a TextIOWrapper"),
+            ({"user": [43]}, "keys is a dict"),
+            (np.array([[43]]), "keys is a ndarray"),
+            (np.array([43], np.float32), "rounds long ids"),
+            ([43, 1234567890123456789.0], "may have rounded"),
+            ([43, None], "a missing value"),
+            (["\ufeffuser", "43"], "remove the header"),
+        ]:
+            with pytest.raises(paramo.InvalidArgument, match=message):
+                client.erase(name, values, column="user")
+    assert client.erase(name, ["\ufeff7\r\n", 8.0], column="user").found == 2
     assert tables_with_user() == tables
 
     cli(nodes, "model", "resume", name, 1, "--yes")

@@ -115,6 +115,28 @@ def test_an_export_of_an_earlier_snapshot_lacks_the_key(
     assert exported("third") == KEYS - {2}
 
 
+def test_an_export_of_a_copy_reads_the_original_store(client, name, tmp_path):
+    def exported(store):
+        paramo.SnapshotStore(store).export("s", rows, tmp_path / "rows.npz")
+        return set(np.load(tmp_path / "rows.npz")["keys"].tolist())
+
+    origin, early, late = (tmp_path / x for x in ("origin", "early", "late"))
+    rows = make_model(client, name, rows=len(KEYS)).name
+    client.snapshot("s", origin, tables=rows)
+    paramo.SnapshotStore(origin).copy("s", early)
+    client.models.rename(name, f"{name}-new")
+    client.erase(f"{name}-new.rows", [1])
+    paramo.SnapshotStore(origin).copy("s", late)
+    assert exported(early) == KEYS - {1}
+
+    origin.rename(tmp_path / "away")
+    with pytest.warns(UserWarning, match="if keys were erased since"):
+        exported(early)
+    with pytest.raises(paramo.FailedPrecondition, match="erased/accepted"):
+        exported(late)
+    (tmp_path / "away").rename(origin)
+
+
 def test_keys_come_from_a_pipe(nodes, table):
     arguments = table.name, "--keys-from", "-", "--address", nodes.address
     text = "".join(f"{key}\n" for key in range(5, 20_000))
@@ -130,6 +152,7 @@ def test_a_file_that_could_be_misread_erases_nothing(nodes, table, tmp_path):
     for text, flags, message in [
         (b"id\n1\n", [], "line 1: expected a 64-bit integer, not `id`"),
         (b"1\n1.2E+18\n", [], "line 2: expected"),
+        (b"11.0\n", [], "remove any header, quotes, commas and decimals"),
         ("1\n".encode("utf-16"), [], "save the file as UTF-8"),
         (b"\r\n", [], "no key"),
         (b"User\nann\n", ["--column=user"], "remove the header"),
@@ -149,7 +172,8 @@ def test_a_repeated_key_takes_no_further_room(client, table, tmp_path):
     assert (first.keys, first.found) == (10_000, 5)
     assert first.stores == [str(tmp_path)]
     size = stored_bytes(tmp_path)
-    client.erase(table.name, keys[::2])
+    assert not first.is_repeat
+    assert client.erase(table.name, keys[::2]).is_repeat
     assert 120_000 < size < stored_bytes(tmp_path) < size + 100
     assert not any("erased" in name for name in table_names(client))
 
@@ -192,7 +216,7 @@ def test_a_new_cluster_reads_the_store(client, other, table, tmp_path):
         assert restored(cluster, "retrained", tmp_path) == KEYS - {2, 3}
         assert restored(cluster, "elsewhere", tmp_path / "new") == KEYS - {2, 3}
 
-    other.restore("before", tmp_path)
+    assert "left out the keys" in other.restore("before", tmp_path).warnings[0]
     train(other.table(table.name), [1])
     other.snapshot("successor", tmp_path, tables=table.name)
     assert restored(client, "successor", tmp_path) == KEYS - {2, 3}
@@ -221,9 +245,7 @@ def test_a_copy_without_its_origin_needs_consent(
         restored(other, "s", late)
     assert restored(other, "s", late, allow_erased_keys=True) == KEYS - {1}
 
-    (warning,) = client.erase(table.name, [], stores=late).warnings
-    assert str(origin) in warning
-    assert client.erase(table.name, [], forget_stores=origin).warnings == []
+    client.erase(table.name, [], stores=late, forget_stores=origin)
     (late / "erased/accepted").touch()
     assert restored(other, "s", late) == KEYS - {1, 2}
 
@@ -259,6 +281,60 @@ def test_a_store_that_cannot_be_written_fails_the_erasure(
     assert restored(other, "s", tmp_path) == KEYS - {1}
 
 
+def test_a_store_that_is_away_fails_the_erasure(client, other, table, tmp_path):
+    store, away = tmp_path / "store", tmp_path / "away"
+    client.snapshot("s", store, tables=table.name)
+    store.rename(away)
+    with pytest.raises(paramo.Aborted, match="Mount or repair"):
+        client.erase(table.name, [1])
+    store.mkdir()
+    with pytest.raises(paramo.Aborted, match="no longer holds a store"):
+        client.erase(table.name, [2])
+    away.replace(store)  # which must still be empty
+    assert client.erase(table.name, [1, 2]).is_repeat
+    assert restored(other, "s", store) == KEYS - {1, 2}
+
+    paramo.SnapshotStore(store).delete("s")
+    assert client.erase(table.name, [3]).stores == [str(store)]
+
+
+def test_one_option_forgets_the_deleted_stores_in_a_folder(
+    client, name, tmp_path
+):
+    rows = make_model(client, name, rows=len(KEYS)).name
+    client.models.publish(name, tmp_path / "runs/versions")
+    for folder in "runs/1", "runs/2", "runs/3", "runs2":
+        client.snapshot("s", tmp_path / folder, tables=rows)
+    for folder in "runs/versions", "runs/1", "runs/2", "runs2":
+        shutil.rmtree(tmp_path / folder)
+    with pytest.raises(paramo.Aborted, match="runs2 lacks") as failure:
+        client.erase(rows, [1], forget_stores=tmp_path / "runs")
+    assert str(failure.value).count("lacks the erasure") == 1
+    client.erase(rows, [1], forget_stores=tmp_path / "runs2")
+    assert client.erase(rows, [2]).stores == [str(tmp_path / "runs/3")]
+
+
+@pytest.mark.parametrize("kind", ["restore", "resume", "branch"])
+def test_a_store_gets_the_erasures_of_a_cluster_that_loads_from_it(
+    client, other, name, tmp_path, kind
+):
+    rows = make_model(client, name, rows=len(KEYS)).name
+    version = client.models.publish(name, tmp_path)
+    source = version.snapshot, version.snapshot_url
+    if kind == "restore":
+        other.restore(*source, tables=[rows])
+    elif kind == "resume":
+        other.models.resume(name, 1, store=tmp_path)
+    else:
+        other.models.branch(name, 1, f"{name}-branch", store=tmp_path)
+        other.table(rows, 2)  # it has only the name in common
+    expected = [] if kind == "branch" else [version.snapshot_url]
+    assert other.erase(rows, [1]).stores == expected
+    paramo.SnapshotStore(source[1]).export(source[0], rows, tmp_path / "x.npz")
+    assert (1 in np.load(tmp_path / "x.npz")["keys"]) == (kind == "branch")
+    assert other.erase(rows, [2], forget_stores=source[1]).stores == []
+
+
 def test_a_store_gets_only_the_logs_of_its_tables(client, table, tmp_path):
     train(client.table(f"x{table.name}", 2), [1])
     client.snapshot("s", tmp_path, tables=f"x{table.name}")
@@ -269,12 +345,17 @@ def test_a_store_gets_only_the_logs_of_its_tables(client, table, tmp_path):
 def test_a_dropped_table_is_erased_from_its_snapshots(
     nodes, client, table, tmp_path
 ):
-    client.snapshot("s", tmp_path, tables=table.name)
+    client.table(f"{table.name}z", 2)
+    client.snapshot("s", tmp_path, tables=[table.name, f"{table.name}z"])
     client.drop(table.name)
+    for stores in (), tmp_path:
+        with pytest.raises(paramo.NotFound, match="check the name"):
+            client.erase(f"{table.name}s", [1], dropped=True, stores=stores)
+    assert not (tmp_path / "erased").exists()
     erase = "table", "erase", table.name, "--key=1"
     assert "--dropped" in cli_error(nodes, *erase)
     cli(nodes, *erase, "--dropped")
-    assert restored(client, "s", tmp_path) == KEYS - {1}
+    assert restored(client, "s", tmp_path, tables=table.name) == KEYS - {1}
 
 
 def test_concurrent_erasures_all_count(client, other, table, tmp_path):
@@ -326,6 +407,20 @@ def test_a_snapshot_in_flight_to_a_new_store_obeys(
     assert restored(other, "s", tmp_path) == KEYS - {1}
 
 
+def test_a_snapshot_in_flight_starts_again_if_its_store_refuses_the_log(
+    nodes, client, other, table, tmp_path
+):
+    (tmp_path / "erased").mkdir()
+    (tmp_path / f"erased/{table.name}.erased-keys").touch()
+    with nodes.faults.hold("coordinator.snapshot.cut") as hold:
+        flags = "--to", tmp_path, "--table", table.name
+        process = start(nodes, "snapshot", "create", "s", *flags)
+        hold.wait()
+        client.erase(table.name, [1])
+    assert process.wait(TIMEOUT) == 0
+    assert restored(other, "s", tmp_path, allow_erased_keys=True) == KEYS - {1}
+
+
 @pytest.mark.parametrize("kind", ["copy", "branch", "restore"])
 def test_an_erasure_just_before_a_publication_takes_effect(
     nodes, client, name, tmp_path, kind
@@ -369,15 +464,10 @@ def test_the_record_survives_the_loss_of_the_coordinators_store(
             assert restored(client, "s", store) == KEYS - {1}
             with pytest.raises(paramo.Aborted, match=version.snapshot_url):
                 client.erase("lost.rows", [2], forget_stores=tmp_path / "gone")
-            client.erase("lost.rows", [2], stores=store, no_other_stores=True)
-            assert restored(other, "s", store) == KEYS - {1, 2}
             erase = "table", "erase", "lost.rows", "--key=3"
             assert "lost track of its stores" in cli_error(nodes, *erase)
-
-            # The store returns to the list with all of its tables.
-            train(client.table("unrelated", 2), [1])
-            client.snapshot("later", store, tables="unrelated")
-            cli(nodes, *erase, "--no-other-stores")
+            cli(nodes, *erase, "--store", store, "--no-other-stores")
+            assert restored(other, "s", store) == KEYS - {1, 2, 3}
             assert client.erase("lost.rows", [4]).stores == [
                 str(store),
                 version.snapshot_url,
@@ -385,6 +475,26 @@ def test_the_record_survives_the_loss_of_the_coordinators_store(
     assert restored(other, "s", store) == KEYS - {1, 2, 3, 4}
     other.models.branch("lost", 1, "found", store=store)
     assert set(contents(other.table("found.rows"))) == KEYS - {1, 2, 3, 4}
+
+
+def test_a_trainer_does_not_choose_where_an_erasure_is_written(
+    client, tmp_path
+):
+    store = tmp_path / "store"
+    train(client.table("ads.loaded", 2), [1, 2])
+    client.snapshot("s", store, tables="ads.loaded")
+    with TlsCluster(tmp_path) as secure:
+        secure.start()
+        with (
+            secure.connect("admin") as admin,
+            secure.connect("trainer:ctr:ads.") as trainer,
+        ):
+            trainer.restore("s", store)
+            with pytest.raises(paramo.Aborted, match="a trainer has loaded"):
+                admin.erase("ads.loaded", [1])
+            assert not (store / "erased").exists()
+            admin.erase("ads.loaded", [1], stores=store)
+            assert admin.erase("ads.loaded", [2]).stores == [str(store)]
 
 
 def test_roles_prefixes_and_clients_of_the_last_release(tmp_path):
