@@ -294,7 +294,8 @@ def test_training_rows_in_a_test_file_are_reported(workers):
     mixed = [fresh[:700], first[:300]]
     assert "are also in" not in log("0.csv", [fresh])
     assert "300 of 1000 test rows are also in" in log("0.csv", mixed)
-    assert "data of earlier runs" in log("1.csv", mixed, "--load-weights=m.npz")
+    later = log("1.csv", mixed, "--load-weights=m.npz")
+    assert "300 of 1000 test rows are also in" in later
     assert "inflates" not in log("1.csv", [fresh], "--load-weights=m.npz")
 
 
