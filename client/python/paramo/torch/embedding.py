@@ -180,6 +180,7 @@ class _SingleTable(TableModule):
     def _stored_table(self) -> Table:
         rows = self._rows
         self._settle()
+        rows.check_current(is_lookup=True)
         table = rows.source()
         if table.name != rows.name or rows.local.staged is not None:
             raise invalid(
@@ -291,10 +292,10 @@ class Embedding(_SingleTable, nn.Embedding):
     scaled, clamped, cloned and assigned.
 
     `state_dict` holds PyTorch's `weight` if all keys are below
-    `num_embeddings`, and otherwise `keys` and `values`. The module keeps those
-    rows until its next lookup, to detect changes. Saving or copying the state
-    of a table above 1 GiB raises an error. With `snapshots`, this state and the
-    optimizer's instead refer to a snapshot, which all workers must load
+    `num_embeddings`, and otherwise `keys` and `values`. After a write to those
+    rows, the module is refused until it loads a state. Saving or copying the
+    state of a table above 1 GiB raises an error. With `snapshots`, this state
+    and the optimizer's instead refer to a snapshot, which all workers must load
     together. `copy.deepcopy` copies the stored rows into the process.
 
     The optimizer that holds `parameters()` drives the step, and must have been

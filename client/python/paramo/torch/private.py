@@ -208,8 +208,8 @@ def versions(tensors: Collection[Tensor]) -> list[int]:
 
 
 def has_aliases(tensor: Tensor) -> bool:
-    """Whether another tensor uses the memory of an ordinary parameter."""
-    if type(tensor) is not nn.Parameter:
+    """Whether another tensor uses the memory of an ordinary tensor."""
+    if type(tensor) not in (Tensor, nn.Parameter):
         return False
     storage = tensor.untyped_storage()  # this object counts as one user
     return bool(_storage_users(storage._cdata) > 2)

@@ -141,6 +141,149 @@ def test_a_nested_state_is_not_saved_as_a_mixture(cluster, name):
         torch.save([parts["table"], model.state_dict()], io.BytesIO())
 
 
+def test_a_state_of_parameters_is_not_saved_as_a_mixture(cluster, name):
+    model, plain = build()
+    with remote.distribute(model, plain, cluster, name=name) as optimizer:
+        state = {k: nn.Parameter(x) for k, x in model.state_dict().items()}
+        train(model, optimizer, IDS)
+        with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
+            torch.save(state, io.BytesIO())
+
+
+def add_one(state):
+    for entry in state.values():
+        entry.data.numpy()[:1] += 1
+
+
+@placed
+@pytest.mark.parametrize("evaluates", [False, True])
+def test_a_write_to_a_state_dict_is_refused_until_it_is_loaded(
+    cluster, name, tmp_path, dense, evaluates
+):
+    model, plain = build()
+    optimizer = remote.distribute(model, plain, cluster, name=name, dense=dense)
+    with optimizer:
+        train(model, optimizer, IDS)
+        state = model.state_dict()
+        if evaluates:
+            model(IDS)
+        add_one(state)
+        for use in (
+            optimizer.step,
+            optimizer.checkpoint,
+            lambda: optimizer.publish(tmp_path),
+            optimizer.close,
+            model.state_dict,
+            lambda: copy.deepcopy(model),
+            lambda: model(IDS),
+        ):
+            with pytest.raises(paramo.InvalidArgument, match="holds a copy"):
+                use()
+        model.load_state_dict(state)
+        add_one(state)
+        with pytest.raises(paramo.InvalidArgument, match="load_state_dict"):
+            model(IDS)
+        model.load_state_dict(state)
+    expected, plain = build()
+    train(expected, plain, IDS)
+    for _ in range(2):
+        add_one(expected.state_dict())
+    torch.testing.assert_close(stored(cluster, name), expected(IDS))
+
+
+@pytest.mark.filterwarnings("ignore::paramo.torch.DifferenceWarning")
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+def test_a_block_that_has_written_to_a_state_dict_stores_its_last_step(
+    cluster, name, dense
+):
+    model, plain = build()
+    optimizer = remote.distribute(model, plain, cluster, name=name, dense=dense)
+    with pytest.raises(paramo.InvalidArgument, match="holds a copy"), optimizer:
+        trained = train(model, optimizer, IDS)
+        add_one(model.state_dict())
+    with pytest.raises(paramo.InvalidArgument, match="holds a copy"):
+        remote.distribute(model, plain, cluster, name=f"{name}-next")
+    torch.testing.assert_close(stored(cluster, name), trained)
+
+
+@pytest.mark.parametrize("dense", ["allreduce", "external"])
+def test_old_moments_of_a_table_are_not_used_beside_new_ones(
+    cluster, name, dense
+):
+    def assert_refused(state):
+        with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
+            torch.save({"optimizer": state}, io.BytesIO())
+        with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
+            run.load_state_dict(state)
+
+    model, plain = build()
+    run = remote.distribute(model, plain, cluster, name=name, dense=dense)
+    with run:
+        train(model, run, IDS)
+        kept = run.state_dict()
+        of_table = run.state_dict()["state"][0]
+        weights, state = copy.deepcopy((model.state_dict(), kept))
+        expected = train(model, run, IDS)
+        assert_refused(kept)
+        torch.save(of_table, io.BytesIO())
+        model.load_state_dict(weights)
+        run.load_state_dict(state)
+        torch.testing.assert_close(train(model, run, IDS), expected)
+        assert_refused(state)
+
+
+@placed
+@pytest.mark.parametrize("is_hashed", [False, True])
+@pytest.mark.filterwarnings("ignore:.*moments")
+def test_a_closed_module_is_refused_once_a_later_run_has_trained(
+    address, cluster, name, dense, is_hashed
+):
+    def start(cluster, run, model=None, **options):
+        table = remote.Embedding(None, 2, cluster=cluster)
+        model = model or build(table if is_hashed else None)[0]
+        plain = torch.optim.SGD(model.parameters(), 0.1)
+        own = {"name": name, "run": run, "dense": dense, "existing": "resume"}
+        return model, remote.distribute(model, plain, cluster, **own | options)
+
+    old, optimizer = start(cluster, "first")
+    with optimizer:
+        first = train(old, optimizer, IDS)
+    kept = copy.deepcopy(old)
+    with paramo.connect(address) as other:
+        model, optimizer = start(other, "second")
+        with optimizer:
+            torch.testing.assert_close(old(IDS).detach(), first)
+            second = train(model, optimizer, IDS)
+    with pytest.raises(paramo.FailedPrecondition, match="already has"):
+        start(cluster, "refused", old, existing=None)
+    for use in (
+        lambda: old(IDS),
+        old.state_dict,
+        lambda: copy.deepcopy(old),
+        lambda: start(cluster, "first", old, name=f"{name}-other"),
+    ):
+        with pytest.raises(paramo.FailedPrecondition, match="a later run"):
+            use()
+    torch.testing.assert_close(kept(IDS).detach(), first)
+    if is_hashed:
+        with remote.attach(old, name, cluster):
+            torch.testing.assert_close(old(IDS), second)
+    else:
+        with start(cluster, "third", old)[1] as optimizer:
+            torch.testing.assert_close(old(IDS).detach(), second)
+            third = train(old, optimizer, IDS)
+        torch.testing.assert_close(old(IDS).detach(), third)
+
+
+def test_the_state_of_a_replaced_module_names_the_remedy(cluster, name):
+    options = {"name": name, "existing": "reset"}
+    for model, plain in (runs := [build(), build()]):
+        with remote.distribute(model, plain, cluster, **options) as optimizer:
+            train(model, optimizer, IDS)
+    with pytest.raises(paramo.NotFound, match="of the latest start"):
+        runs[0][0].state_dict()
+
+
 def test_a_resume_outdates_only_the_early_state(cluster, name):
     model, plain = build()
     with remote.distribute(model, plain, cluster, name=name) as optimizer:

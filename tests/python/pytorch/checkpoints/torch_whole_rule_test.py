@@ -1,7 +1,8 @@
 """The stored model is one that has existed, and has trained each example.
 
-A random script fails, is killed and restarts, keeps stale states, and writes
-after `close()`. Each example has a row and a dense weight that count its steps.
+A random script fails, is killed and restarts, keeps stale states and modules,
+writes to state dicts, and writes after `close()`. Each example has a row and a
+dense weight that count its steps.
 """
 
 import contextlib
@@ -59,6 +60,7 @@ KEPT_FORMS = [
     lambda x: x.detach().cpu(),
     lambda x: x.data,
     lambda x: x[:],
+    nn.Parameter,
 ]
 STALE_USES = [
     lambda model, state: pickle.dumps(state),
@@ -71,6 +73,18 @@ WRITES = [
     lambda model: [x.copy_(torch.full(x.shape, 7)) for x in model.parameters()],
     lambda model: [x.mul_(0).add_(7) for x in model.parameters()],
     lambda model: [nn.init.constant_(x, 7) for x in model.parameters()],
+]
+ENTRY_WRITES = [
+    lambda x: x.add_(1),
+    lambda x: x.data.copy_(x + 1),
+    lambda x: x.__setitem__(slice(None), x + 1),
+    lambda x: x.numpy().__iadd__(1),
+]
+WHOLE_USES = [
+    lambda model, optimizer: model(IDS),
+    lambda model, optimizer: model.state_dict(),
+    lambda model, optimizer: optimizer.checkpoint(),
+    lambda model, optimizer: optimizer.close(),
 ]
 
 
@@ -111,9 +125,21 @@ class Script:
             rows, dense = model(IDS).detach()
             assert rows.equal(dense)
             self.train(model, optimizer, steps)
+            if self.placement != "replicate":
+                self.write_to_entries(model, optimizer)
             model.mark = {"value": "closed"}
             return model
         return None
+
+    def write_to_entries(self, model, optimizer):
+        whole = copy.deepcopy(model.state_dict())
+        write = self.choose.choice(ENTRY_WRITES)
+        for entry in filter(torch.is_tensor, model.state_dict().values()):
+            write(entry)
+        for use in self.choose.sample(WHOLE_USES, len(WHOLE_USES)):
+            with pytest.raises(paramo.InvalidArgument, match="holds a copy"):
+                use(model, optimizer)
+        model.load_state_dict(whole)
 
     def repair(self, model, optimizer):
         loads = self.checkpoint and self.loads_anyway
@@ -198,3 +224,10 @@ def test_a_random_script_stores_a_whole_model_of_all_examples(
     with pytest.raises(ZeroDivisionError), optimizer:
         assert_trained(model)
         raise ZeroDivisionError
+    later, optimizer = script.start(run="second", existing="resume")
+    with optimizer:
+        later(IDS).sum().backward()
+        optimizer.step()
+    if placement != "replicate":
+        with pytest.raises(paramo.FailedPrecondition, match="a later run"):
+            choose.choice(WHOLE_USES[:2])(model, None)

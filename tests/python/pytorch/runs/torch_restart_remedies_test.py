@@ -8,7 +8,8 @@ import pytest
 
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
-from support.replicas import in_threads  # noqa: E402
+from paramo.torch.run import attempts  # noqa: E402
+from support.replicas import die, in_threads  # noqa: E402
 from torch import nn  # noqa: E402
 
 pytestmark = pytest.mark.filterwarnings("ignore:Detected call of")
@@ -67,14 +68,16 @@ def test_a_restart_keeps_a_rate_that_the_loop_has_set(cluster, name, dense):
 
 @placed
 def test_a_restart_refuses_a_scheduler_that_was_not_saved(cluster, name, dense):
-    def attempt(fails_at=None, is_passed=False):
+    def attempt(fails_at=None, is_passed=False, adapts=False):
         model, plain = build()
         scheduler = torch.optim.lr_scheduler.LambdaLR(plain, lambda x: 0.5**x)
         options = {"name": name, "run": "a", "dense": dense}
         if is_passed:
-            options |= {"scheduler": scheduler, "existing": "adapt"}
+            options["scheduler"] = scheduler
+        if adapts:
+            options["existing"] = "adapt"
         with remote.distribute(model, plain, cluster, **options) as run:
-            while is_passed and scheduler.last_epoch < run.epoch:
+            while adapts and scheduler.last_epoch < run.epoch:
                 scheduler.step()
             return train(model, run, scheduler.step, fails_at)
 
@@ -82,7 +85,9 @@ def test_a_restart_refuses_a_scheduler_that_was_not_saved(cluster, name, dense):
         attempt(fails_at=3)
     with pytest.raises(paramo.InvalidArgument, match="as scheduler="):
         attempt()
-    torch.testing.assert_close(attempt(is_passed=True), expected())
+    with pytest.raises(paramo.InvalidArgument, match='existing="adapt"'):
+        attempt(is_passed=True)
+    torch.testing.assert_close(attempt(is_passed=True, adapts=True), expected())
 
 
 def test_a_script_may_advance_its_own_scheduler_on_the_servers(cluster, name):
@@ -99,11 +104,15 @@ def test_a_script_may_advance_its_own_scheduler_on_the_servers(cluster, name):
     torch.testing.assert_close(found, expected())
 
 
-def test_all_workers_refuse_a_scheduler_that_was_not_saved(address, name):
+@pytest.mark.parametrize("label", ["a", None])
+def test_all_workers_refuse_a_scheduler_that_was_not_saved(
+    address, name, monkeypatch, label
+):
     def work(cluster, _):
         model, plain = build()
         scheduler = torch.optim.lr_scheduler.LambdaLR(plain, lambda x: 0.5**x)
-        options = {"name": name, "run": "a", "workers": 2, "dense": "allreduce"}
+        options = {"name": name, "workers": 2, "dense": "allreduce"}
+        options["run"] = label
         with (
             pytest.raises((ZeroDivisionError, paramo.InvalidArgument)) as end,
             remote.distribute(model, plain, cluster, **options) as run,
@@ -114,8 +123,33 @@ def test_all_workers_refuse_a_scheduler_that_was_not_saved(address, name):
             raise ZeroDivisionError
         return "as scheduler=" in str(end.value)
 
-    assert in_threads(address, 2, work) == [False] * 2
-    assert in_threads(address, 2, work) == [True] * 2
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    for restarts in range(2):
+        monkeypatch.setenv("SLURM_RESTART_COUNT", str(restarts))
+        monkeypatch.setattr(attempts, "_has_closed", {})
+        assert in_threads(address, 2, work) == [bool(restarts)] * 2
+
+
+def test_the_notice_of_a_hybrid_with_later_tables_says_so(
+    cluster, name, capsys
+):
+    def start(**options):
+        model, plain = build()
+        options |= {"name": name, "run": "a", "dense": "allreduce"}
+        return model, remote.distribute(model, plain, cluster, **options)
+
+    step(*(killed := start()))
+    die(killed[1])
+    model, run = start()
+    with pytest.raises(paramo.FailedPrecondition, match="keep_tables"), run:
+        step(model, run)
+    capsys.readouterr()
+    model, run = start(keep_tables=True)
+    with pytest.warns(match="accepts that"), run:
+        step(model, run)
+    notice = capsys.readouterr().err
+    assert "only the dense layers are at step 0" in notice
+    assert "position at step" not in notice
 
 
 @pytest.mark.parametrize("has_layers", [False, True])

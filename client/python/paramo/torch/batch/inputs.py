@@ -31,7 +31,9 @@ def check_keys(rows: Rows, ids: Tensor) -> None:
             "load the state_dict into a plain model first",
         )
     rows.checks.saved_rows.check_lookup()
-    rows.checks.check_saved()
+    rows.checks.check_saved(is_lookup=True)
+    if rows.role.is_detached:
+        rows.check_current(is_lookup=True)
 
 
 def make_call(

@@ -84,6 +84,7 @@ class Checkpoints:
         text = base64.b64encode(encode(own)).decode()
         saved["param_groups"][0][PLACEMENT] = text
         given_state.to_one_device(saved)
+        self._run.share_moments(saved)
         return saved
 
     def load(self, saved: dict[str, Any]) -> None:
@@ -95,6 +96,7 @@ class Checkpoints:
             bool(given.own and "is_mixed" in given.own)
         )
         load_state(self._state.decision, given)
+        self._run.share_moments(saved)
         if given.own:
             self.tables_ahead = self._state.progress.steps - given.own["steps"]
 

@@ -13,10 +13,11 @@ import torch
 from torch import Tensor, nn
 
 from paramo.cluster import Cluster
-from paramo.errors import ParamoError, SchemaMismatch
+from paramo.errors import FailedPrecondition, ParamoError, SchemaMismatch
 from paramo.internal import Link
 from paramo.torch.messages import OTHER_TABLE, REPLACED, say
 from paramo.torch.model import values
+from paramo.torch.model.later_runs import LaterRuns
 from paramo.torch.model.losses import ReportedLosses
 from paramo.torch.model.manifest import Entry, Manifest, retire
 from paramo.torch.model.parts import Parts, fits, shape_of
@@ -68,6 +69,7 @@ class BoundModel:
         self.publisher = Publisher(self.store)
         self.writer = Writer()
         self.losses = ReportedLosses()
+        self.later_runs = LaterRuns(self.store)
         self.trained: set[Tensor] = set()
         self.foreign: frozenset[str] = frozenset()
         self.sharing = Sharing(cluster, self.name)
@@ -81,9 +83,18 @@ class BoundModel:
 
     @staticmethod
     def of(
-        cluster: Cluster, name: str, module: nn.Module, dense: str
+        cluster: Cluster,
+        name: str,
+        module: nn.Module,
+        dense: str,
+        existing: str | None = None,
     ) -> BoundModel:
-        """Returns that of an open optimizer of the module, or a new one."""
+        """Returns that of an open optimizer of the module, or a new one.
+
+        Raises:
+            FailedPrecondition: `existing` would discard values of a model that
+                has another name, and that the program has not opened.
+        """
         parts = Parts(module)
         converted = registry(cluster).converted
         if converted and converted.module is module:
@@ -93,7 +104,16 @@ class BoundModel:
         for model in registry(cluster).models if dense == "servers" else ():
             if Parts(model.module).all_parameters() == parameters:
                 return cast(BoundModel, model)
-        return BoundModel(cluster, name, module, dense)
+        model = BoundModel(cluster, name, module, dense)
+        if model.name != name and existing in ("reset", "adapt"):
+            raise FailedPrecondition(
+                f"{name!r} names a further optimizer of model {model.name!r}, "
+                f'so existing="{existing}" would change that model',
+                action=f"start a run of {name}",
+                hint="pass another name= for a model of its own. To change "
+                f"that model, start with name={model.name!r}",
+            )
+        return model
 
     @contextlib.contextmanager
     def offered(self) -> Iterator[None]:

@@ -357,7 +357,11 @@ class RunOptimizer(torch.optim.Optimizer):
 
         Raises:
             FailedPrecondition: the state is not finite, and is not saved.
+            InvalidArgument: the program has written to the model's state dict.
+                The optimizer stays open.
         """
+        if self._paramo_run.is_open:
+            self._paramo_run.state.check_copies()
         self.__exit__(None, None, None)
 
     def __enter__(self: Self) -> Self:

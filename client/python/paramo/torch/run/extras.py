@@ -114,6 +114,11 @@ class Extras:
         kind, _ = decode(data)["objects"].get("scheduler", ("", None))
         return bool(kind == type(self._scheduler).__name__)
 
+    def has_new_scheduler(self, data: bytes | None) -> bool:
+        """Returns whether the run has a scheduler, but the save has none."""
+        own = {k for k, x in self.objects.items() if extras.is_scheduler(x, k)}
+        return bool(own) and not (data and own & decode(data)["objects"].keys())
+
     def load_all_but_schedule(self, data: bytes) -> None:
         """For a new run, whose schedulers and options are the script's."""
         for key, (kind, state) in decode(data)["objects"].items():

@@ -150,6 +150,7 @@ class Facts(NamedTuple):
         separate: the tables that do not follow the model, because they are
             shared or empty, or their modules have an `existing=` of their own.
         missing: the dense tensors that a resumed model has never stored.
+        has_new_scheduler: the servers' save lacks the script's scheduler.
         is_mixed: a hybrid has resumed dense layers of another step than its
             tables.
         keeps_tables: `keep_tables=True` applies.
@@ -183,6 +184,7 @@ class Facts(NamedTuple):
     data: str = ""
     separate: tuple[str, ...] = ()
     missing: tuple[str, ...] = ()
+    has_new_scheduler: bool = False
     is_mixed: bool = False
     keeps_tables: bool = False
     checkpoint: Checkpoint | None = None

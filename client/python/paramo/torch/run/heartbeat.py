@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import socket
 import threading
 import time
@@ -29,6 +30,10 @@ _POLL_SECONDS = 0.1
 _JOIN_SECONDS = 2.0
 # A claim by rank 0 takes at most as many round trips as this many reads.
 _CLAIM_READS_MAX = 7
+_OWN_NAME = (
+    "give each experiment its own name=. To train one model together, pass "
+    "workers="
+)
 
 _attended: set[tuple[str, str | None]] = set()  # scopes and labels, if finished
 
@@ -87,11 +92,34 @@ class RunHeartbeat:
         if self._is_own(found):
             self._commit(version, run=None, released=self._label)
 
-    def check_unused(self, hint: str) -> None:
+    def check_unused(self) -> None:
         """Raises FailedPrecondition if another process trains the model."""
         found, version = self._read()
         if found.get("process") != _process() and version != self._ended:
-            self._ended = self._await_end(hint)
+            self._ended = self._await_end(_OWN_NAME)
+
+    def check_lone_worker(self) -> None:
+        """Raises FailedPrecondition if another process trains the model alone,
+        even with this label. Such a worker has no peers."""
+        self._await_silence(lambda workers: workers == 1)
+
+    def claim_alone(self, loaded_at: int | None) -> None:
+        """Makes a worker without peers the model's only trainer.
+
+        Args:
+            loaded_at: the `version` at which it has read the model, if it has.
+
+        Raises:
+            FailedPrecondition: another process trains the model, or has done so
+                since `loaded_at`.
+        """
+        while not self._version:
+            found, version = self._await_silence(bool)
+            is_other = found.get("process", _process()) != _process()
+            is_new = loaded_at not in (None, version)
+            if is_other and (is_new or self._has_live_job(found)):
+                raise self._refusal(found, found["process"], _OWN_NAME)
+            self._version = self._commit(version, workers=1)
 
     def version(self) -> int:
         """Returns a number that changes while a run without a job is alive."""
@@ -116,7 +144,8 @@ class RunHeartbeat:
         """Writes heartbeats while `leads` returns the number of workers."""
         self._scope_at_start = self._scope()
         self._leads = leads
-        self._beat(self._records)
+        if not self._version:
+            self._beat(self._records)
         self._thread = threading.Thread(
             target=_keep_beating,
             args=(weakref.ref(self), self._stopped),
@@ -200,6 +229,33 @@ class RunHeartbeat:
                 paused = 0.0
         return None
 
+    def _await_silence(
+        self, counts: Callable[[int], bool]
+    ) -> tuple[dict[str, Any], int]:
+        """Returns the result of `_read`, unless it hears the heartbeat of
+        another process whose number of workers `counts`."""
+        deadline = time.monotonic() + SILENCE_SECONDS
+        found, version = self._read()
+        first = version
+        while counts(found.get("workers", 0)) and version != self._ended:
+            if found["process"] == _process():
+                break
+            if version != first:
+                raise self._refusal(found, found["process"], _OWN_NAME)
+            if time.monotonic() > deadline or _has_exited(found["process"]):
+                self._ended = version
+                break
+            time.sleep(_POLL_SECONDS)
+            self._records.forget()
+            found, version = self._read()
+        return found, version
+
+    def _has_live_job(self, found: dict[str, Any]) -> bool:
+        if not ((job := found.get("job")) and self._live(job)):
+            return False
+        self._link.await_heartbeats(job, time.monotonic())
+        return bool(self._live(job))
+
     def _is_own(self, found: dict[str, Any]) -> bool:
         is_named = bool(self._label) and found.get("run") == self._label
         return is_named and "is_preparing" not in found
@@ -259,6 +315,18 @@ class RunHeartbeat:
 
 def _process() -> str:
     return f"process {os.getpid()} on {socket.gethostname()}"
+
+
+def _has_exited(process: str) -> bool:
+    """Spares a restart on the same host the wait for a heartbeat."""
+    host = re.escape(socket.gethostname())
+    local = re.fullmatch(rf"process ([1-9]\d*) on {host}", process)
+    try:
+        if local:
+            os.kill(int(local[1]), 0)  # sends no signal
+    except OSError as error:
+        return isinstance(error, ProcessLookupError)
+    return False
 
 
 def _keep_beating(

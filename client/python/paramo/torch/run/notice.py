@@ -137,6 +137,11 @@ def _notes(plan: StartPlan, steps: int) -> Iterator[str]:
                 f"the tables are at step {ahead}, and the dense layers at step "
                 f"{steps}"
             )
+        elif facts.is_mixed:
+            yield (
+                f"only the dense layers are at step {steps}. The tables and "
+                "the position have any later steps of the killed workers"
+            )
     yield from _position_notes(plan, steps)
     if checkpoint and checkpoint.steps != steps:
         yield "the count of steps is the model's, and not the checkpoint's"

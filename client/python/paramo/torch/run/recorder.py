@@ -21,11 +21,12 @@ from paramo.torch.run.plan import Source, StartPlan
 from paramo.torch.run.script import Script
 from paramo.torch.run.start_table import Action
 from paramo.torch.run.state import RunState
-from paramo.torch.team import ProcessTeam, Team
+from paramo.torch.team import ProcessTeam, Team, team_of
 
 _WRITING = Action.START, Action.RESET
 _CONTINUING = Occasion.RESTART, Occasion.RELAUNCH, Occasion.CONTINUED
 _LOADED = {Source.EARLY, Source.PARTLY}
+_IS_RESTART = "is_restart"  # a field of the run's record
 _ATTACH = "close() can finish such a run, so evaluate with paramo.torch.attach"
 
 
@@ -72,9 +73,11 @@ class RunRecorder:
         decision = self._state.decision
         existing = decision.plan.facts.existing
         attempt = self._attempt = Attempt(self._state, self._store)
+        if self.label:
+            self._check_lone_worker()
+            self.label.admit()
         self._first_beat = self._heartbeat.version()
         if self.label:
-            self.label.admit()
             return
         if attempt.has_failed:
             decision.learn(is_rerun=True)
@@ -131,7 +134,10 @@ class RunRecorder:
             self._resumed_options = self._store.run().get("script", {})
         if plan.keeps and self._is_first:
             continues = plan.facts.occasion in _CONTINUING
-            self._losses.resume(self._store.run(), continues)
+            self._losses.resume(run := self._store.run(), continues)
+            is_untold = self._state.policy.saves_together and not self.label
+            if is_untold and continues != run.get(_IS_RESTART, False):
+                self._store.write(run={_IS_RESTART: continues})
             if _LOADED.intersection(plan.weights):
                 self._losses.note_load()
 
@@ -145,7 +151,9 @@ class RunRecorder:
             plan = self._state.decision.plan
             if plan.action is Action.START and plan.facts.existing == "resume":
                 run["anew"] = self._store.name  # see publish_checks.h
-            self._store.write(self._heartbeat.record(), run=run)
+            # `_announce` claims the model for a lone worker.
+            alive = {} if self._is_lone() else self._heartbeat.record()
+            self._store.write(alive, run=run)
 
     def after_start(self, team: Team) -> None:
         plan = self._state.decision.plan
@@ -181,13 +189,13 @@ class RunRecorder:
             if self._state.model and team().size > 1:
                 check_shareable(self._state.model.module)
             with self._store.records.reusing():
+                self._announce(team())
                 if self._state.decision.plan.keeps:
                     self._store.note_failure(None)
                 self._mark_step(is_leader=not team().own_rank)
                 if self._attempt:
                     self._attempt.note_step()
                 self._has_stepped = True
-                self._announce(team())
             if self._first_step and not self.label:
                 self.script.check_schedule()
 
@@ -243,13 +251,33 @@ class RunRecorder:
         self._state.decision.close()
         self._heartbeat.stop(has_ended and not self._state.cluster.closed)
 
+    def note_end(self) -> None:
+        """Follows `leave`, if the program may go on using the module."""
+        model = self._state.model
+        if model and model.parts.tables and not self._state.cluster.closed:
+            model.later_runs.note_end()
+
     def _is_restart(self) -> bool:
         """Call it before the first step. In a group, only the leader of the
-        start knows the occasion, but all workers know the label's steps."""
+        start knows the occasion, and has recorded it."""
         if self.label:
             return self.steps > 0
-        occasion = self._state.decision.plan.facts.occasion
-        return self._first_step > 0 and occasion in _CONTINUING
+        if not self._first_step:
+            return False
+        if self._state.policy.saves_together and not self._plan:
+            return bool(self._store.run().get(_IS_RESTART))
+        return self._state.decision.plan.facts.occasion in _CONTINUING
+
+    def _is_lone(self) -> bool:
+        """Whether the worker trains on the servers without a job or a peer."""
+        cluster = self._state.cluster
+        is_on_servers = self._state.decision.plan.facts.kind is Kind.SERVERS
+        is_alone = not Link(cluster).member and team_of(cluster).size == 1
+        return is_on_servers and is_alone
+
+    def _check_lone_worker(self) -> None:
+        if self._state.decision.plan.facts.kind is Kind.SERVERS:
+            self._heartbeat.check_lone_worker()
 
     def _check_unused(self) -> None:
         """Refuses to start a model anew that another process trains, as the
@@ -257,10 +285,7 @@ class RunRecorder:
         is_hybrid = self._state.decision.plan.facts.kind is Kind.HYBRID
         if self._is_first and not (self.label or is_hybrid):
             self._store.records.forget()
-            self._heartbeat.check_unused(
-                "give each experiment its own name=. To train one model "
-                "together, pass workers="
-            )
+            self._heartbeat.check_unused()
 
     def _has_found_end(self, batches: Batches) -> bool:
         """Whether a script that has trained nothing may have skipped its loop,
@@ -289,8 +314,13 @@ class RunRecorder:
             ) from failure
 
     def _mark_step(self, is_leader: bool) -> None:
-        is_hybrid = self._state.decision.plan.facts.kind is Kind.HYBRID
+        plan = self._state.decision.plan
+        model = self._state.model
+        is_hybrid = plan.facts.kind is Kind.HYBRID
+        resumes = self._is_first and (plan.keeps or self._state.progress.steps)
         with self._store.combining():
+            if model and model.parts.tables and resumes and is_leader:
+                model.later_runs.mark()
             if self.label:
                 self.label.note_step(is_leader)
             if is_hybrid and is_leader:
@@ -313,15 +343,19 @@ class RunRecorder:
             say(f"this worker had nothing to train. {cause}. {_ATTACH}")
 
     def _announce(self, team: Team) -> None:
-        was_announced = self._is_announced
-        self._is_announced = True
-        if was_announced or not self._is_first:
+        if self._is_announced or not self._is_first:
             return
         has_job = Link(self._state.cluster).member is not None
         is_root = self._state.policy.saves_together or team.is_leader
+        keeps = self._plan is None or self._plan.keeps
+        if not (keeps or has_job or team.size > 1):
+            self._check_unused()
+        if self._is_lone():
+            self._heartbeat.claim_alone(self._first_beat if keeps else None)
+        elif keeps and not self.label:
+            self._check_lone_worker()
+        self._is_announced = True
         if self._plan and is_root:
-            if not (self._plan.keeps or has_job or team.size > 1):
-                self._check_unused()
             self.record()
         if not has_job:
             if self._state.policy.saves_together:  # its ranks change

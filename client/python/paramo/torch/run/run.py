@@ -67,6 +67,7 @@ from paramo.torch.run.timing import RunName, Timing
 from paramo.torch.step import accelerated, optimizer_state
 from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.table.checkpoints import planners
+from paramo.torch.table.checkpoints.saved_moments import SavedMoments
 from paramo.torch.table.role import Role
 
 P = TypeVar("P", bound=Placement)
@@ -115,7 +116,13 @@ class Run(Generic[P]):
         self._timeout = timeout
         tables = Parts(model.module).tables if model else {}
         names = {rows: key for key, rows in tables.items()}
+        resumed = model.name if model and existing != "reset" else None
+        for rows in (x for x in names if x.role.is_detached):
+            rows.checks.copies.check()
+            if rows.role.model != resumed:  # it may start from these rows
+                rows.check_current()
         self.pipeline = Pipeline(cluster, optimizer, names)
+        self._moments = SavedMoments(optimizer)
         self._round_trip = accelerated.RoundTrip(self.pipeline.steps)
         self._defers_errors = bool(label) or policy.defers_errors
         self.pipeline.steps.timeout = timeout if self._defers_errors else None
@@ -159,6 +166,7 @@ class Run(Generic[P]):
                     "; to predict without training, call paramo.torch.attach"
                 )
             self.end(Reason.LEAVE, error)
+            self.pipeline.tables.return_roles()
             if isinstance(error, FailedPrecondition):
                 if self.recorder and self.recorder.label:  # it may have waited
                     self.recorder.label.check_open()
@@ -203,6 +211,10 @@ class Run(Generic[P]):
             )
         if step.closure and not policy.repeats_closure:
             step, result = _evaluate(step, step.closure)
+        for rows in self.pipeline.tables.names:
+            if rows.checks.copies.held:
+                rows.checks.copies.check()
+                rows.checks.copies.clear()
         open_runs.note_training(self, holds=state.model is not None)
         state.timing.use(self.job)
         self.pipeline.steps.catch_up()
@@ -215,6 +227,8 @@ class Run(Generic[P]):
         step = step._replace(counted=state.timing.take_examples(step.examples))
         with self._naming_errors(), DeferredInterrupt():
             outcome = self._stepper.take(step)
+        if self._moments.has_copies:
+            self._moments.after_step()
         loss = outcome.result if step.loss is None else step.loss
         state.timing.after_step(loss, step.counted)
         if state.model:
@@ -255,7 +269,7 @@ class Run(Generic[P]):
             error = self._error_at_disconnect()
         ending = ending_of(reason, error)
         if ending.finishes:
-            self._await_last_step()
+            self._check_last_step()
         try:
             if ending.finishes and stopping.was_cut_short(self):
                 error = RunStopped()
@@ -309,6 +323,7 @@ class Run(Generic[P]):
         given_state.add_expected_keys(saved)
         given_state.to_one_device(saved)
         planners.wrap()
+        self.share_moments(saved)
         return saved
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
@@ -316,6 +331,14 @@ class Run(Generic[P]):
         if not self._round_trip.is_completed_by(without_position(saved)):
             given = PlainState(self.state, self.placement, self._batches, saved)
             load_state(self.state.decision, given)
+            self.share_moments(saved)
+
+    def share_moments(self, saved: dict[str, Any]) -> None:
+        """Takes a state that the optimizer has returned or loaded."""
+        pipeline = self.pipeline
+        tables = () if pipeline.dense else pipeline.tables.groups()
+        if any(rows.table and rows.table.slots for rows in tables):
+            self._moments.note_state(saved)
 
     def _start(self) -> None:
         state = self.state
@@ -383,14 +406,16 @@ class Run(Generic[P]):
         holds = bool(state.label) or state.policy.saves_together
         open_runs.add(self, shared, process.place_of(state.cluster), holds)
 
-    def _await_last_step(self) -> None:
-        """Raises a deferred error, which then ends the run unfinished."""
-        if self._defers_errors and not self.state.cluster.closed:
-            try:
+    def _check_last_step(self) -> None:
+        """Raises a deferred error, or refuses a module with parts of two
+        states. Either error then ends the run unfinished."""
+        try:
+            if self._defers_errors and not self.state.cluster.closed:
                 self.pipeline.steps.drain()
-            except BaseException as failed:
-                self.end(reason_of(failed), failed)
-                raise
+            self.state.check_copies()
+        except BaseException as failed:
+            self.end(reason_of(failed), failed)
+            raise
 
     def _error_at_disconnect(self) -> BaseException | None:
         """Returns an error if the loop has not completed its iteration."""
@@ -447,6 +472,8 @@ class Run(Generic[P]):
             if self._is_started and self.recorder:
                 is_alone = error is None or self.placement.team.size == 1
                 self.recorder.leave(is_alone and not isinstance(error, OUTAGES))
+                if not isinstance(error, (*OUTAGES, KeyboardInterrupt)):
+                    self.recorder.note_end()
             left = None if ending.ends_job else error or idle
             trace = None if left is None else left.__traceback__
             self.cleanup.__exit__(type(left) if left else None, left, trace)

@@ -19,6 +19,7 @@ from paramo.torch.run.label import Label
 from paramo.torch.run.placement import SavePlacement
 from paramo.torch.run.save_facts import Change, Outcome, Purpose, SaveFacts
 from paramo.torch.run.save_plan import (
+    MID_RUN_REQUESTS,
     REQUESTS,
     Content,
     SavePlan,
@@ -173,6 +174,8 @@ class Saver:
     def _prepare(self, purpose: Purpose) -> SavePlan:
         """Returns the plan, once the servers have the changed parameters."""
         state = self._state
+        if purpose in MID_RUN_REQUESTS:
+            state.check_copies()
         plan = decide_save(self._facts(purpose))
         if plan.takes_part:
             if state.model:

@@ -65,9 +65,12 @@ class Script:
         """
         state = self._state
         facts = state.decision.plan.facts
-        is_saved = any(is_scheduler(x, key) for key, x in state.extras.items())
-        is_loaded = facts.states or facts.early.has_state
-        if not (is_saved or is_loaded) and self._repeats_schedule():
+        given = [x for key, x in state.extras.items() if is_scheduler(x, key)]
+        if facts.states or facts.early.has_state:
+            return
+        is_new = facts.has_new_scheduler and not state.decision.plan.adapts
+        repeats = is_new and not any(map(count_of, given))
+        if repeats or (not given and self._repeats_schedule()):
             raise invalid(
                 f"{state.name!r} restarts at step {state.progress.steps}, but "
                 "its optimizer has a scheduler that would start anew",

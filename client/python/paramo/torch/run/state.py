@@ -90,6 +90,12 @@ class RunState:
         found = registry(self.cluster).runs
         return [run for run in found if run.state.model is self.model]
 
+    def check_copies(self) -> None:
+        """Raises InvalidArgument if a write to the model's state dict has left
+        the module with parts of two states."""
+        for rows in self.pipeline.tables.names:
+            rows.checks.copies.check()
+
     @property
     def records_origin(self) -> bool:
         """Whether the model's state names this run in its metadata."""

@@ -38,6 +38,7 @@ class RunRole(Role):
         self.sharing = model.sharing
         self.starts = Starts(model.store, state.label)
         self._store = model.store
+        self._later_runs = model.later_runs
         self._cluster = state.cluster
         self._label = state.label
         self._progress = state.progress
@@ -58,6 +59,12 @@ class RunRole(Role):
     def is_untrained(self) -> bool:
         is_new = self._steps_at_start == 0
         return is_new and bool(self._loops_before_first_step())
+
+    def has_later_run(self, is_lookup: bool) -> bool:
+        return self.is_detached and self._later_runs.exist(is_lookup)
+
+    def note_other_run(self) -> None:
+        self._later_runs.forget()
 
     def begin(self, has_peers: bool) -> None:
         """Opens the role, at the end of the start."""
@@ -238,3 +245,5 @@ class RunRole(Role):
     def before_load(self) -> None:
         if model := self._model():
             model.note_load()
+            if self._steps_at_start:
+                self._later_runs.mark()

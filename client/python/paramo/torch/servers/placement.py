@@ -210,7 +210,6 @@ class OnServers(Placement):
 
     def before_step(self) -> None:
         self._startup.settle()
-        self._saves.report_lag()
 
     def reduce(self, step: Step) -> tuple[Push, Verdict]:
         """Only prepares the push, because the servers average the gradients."""

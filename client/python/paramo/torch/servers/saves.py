@@ -53,6 +53,7 @@ class Saves:
         self._progress = state.progress
         self._periodic = state.periodic
         self._guard = state.guard
+        self._decision = state.decision
         self._pipeline = state.pipeline
         self._leader = model and SaveLeader(model, state.periodic.every)
         self._extras = Extras(state)
@@ -122,17 +123,6 @@ class Saves:
         self._model.store.write({self._extras_record: data}, run=self._run())
         self._record_leader()
 
-    def report_lag(self) -> None:
-        """Says once if the weights may have steps that the count lacks."""
-        if self._may_lag:
-            self._may_lag = False
-            say(
-                "the last run has not saved its end, so the weights may have "
-                f"later steps than the saved count of {self._progress.steps}. "
-                "To count every step, pass sync=paramo.BSP(), or loop over "
-                "optimizer.batches"
-            )
-
     def receipts(self) -> list[Any]:
         """Returns the parts with which a push counts its step. A scheduler
         needs that count after a kill, unless a job's clock gives it."""
@@ -146,6 +136,8 @@ class Saves:
 
     def before_step(self) -> None:
         """Saves the extras, which the loop has updated for the last step."""
+        if self._may_lag:
+            self._report_lag()
         self.statistics.check()
         self._record_leader()
         is_due = self._is_clock_due
@@ -219,6 +211,16 @@ class Saves:
                 self._model.store.write({self._extras_record: data}, run=run)
             self._are_extras_due = False
 
+    def _report_lag(self) -> None:
+        """Says once that the weights may have steps that the count lacks."""
+        self._may_lag = False
+        say(
+            "the last run was killed or is still open, so the weights may have "
+            f"later steps than the saved count of {self._progress.steps}. To "
+            "count every step, pass sync=paramo.BSP(), or loop over "
+            "optimizer.batches"
+        )
+
     def _store_losses(self, model: BoundModel, update: dict[str, Any]) -> None:
         """Another process may publish the weights before the next save."""
         model.losses.note_stored(update)
@@ -269,6 +271,10 @@ class Saves:
         elif (data or self._extras.objects) and not plan.renews:
             noted = self.note.read(model.name) if last else None
             self._extras.load(data, noted, steps, plan.adapts)
+            # Without a label, a further optimizer may be new in this start.
+            if (self.is_first or plan.facts.label) and not noted:
+                is_new = self._extras.has_new_scheduler(data)
+                self._decision.learn(has_new_scheduler=is_new)
 
     def _record_leader(self) -> None:
         if self._leader:

@@ -96,7 +96,8 @@ class TableModule(nn.Module):
         """Serves a caller of `state_dict` that saves the rows itself."""
         self._saves_rows = False
         try:
-            yield
+            with self._rows.exporting():
+                yield
         finally:
             del self._saves_rows
 
@@ -145,9 +146,9 @@ class TableModule(nn.Module):
             return
         self._settle()
         planners.wrap()
-        rows.checks.check_saved()
         metadata: dict[str, Any] = {}
-        entries = checkpoint.save_rows(rows, metadata)
+        with rows.exporting():
+            entries = checkpoint.save_rows(rows, metadata)
         if metadata and hasattr(destination, "_metadata"):
             own = destination._metadata.setdefault(prefix[:-1], {})
             own["weight"] = metadata
@@ -157,7 +158,8 @@ class TableModule(nn.Module):
             rows.checks.saved_rows.note_copy(entries.values())
             return
         copied = entries.get("weight", entries.get("values"))
-        rows.checks.watch(None if isinstance(copied, Virtual) else copied)
+        if type(copied) is Tensor:
+            rows.checks.copies.add(copied)
         for key, value in entries.items():
             is_fixed = key in ("weight", "seed", "init")
             destination[prefix + key] = (

@@ -58,6 +58,7 @@ class TableSet:
         self.before_prediction: Callable[[Rows], None] | None = None
         self._listing: Listing | None = None
         self._binding: Binding | None = None
+        self._ended_roles: dict[Rows, Role] = {}  # that `take_role` replaced
 
     def listing(self) -> Listing:
         """Returns the same object while the optimizer's parameters stay."""
@@ -82,8 +83,15 @@ class TableSet:
             if rows in held or rows.owner() is None:
                 if rows.role.model == role.model:
                     self.left_at = rows.role.steps
+                if rows.role.is_detached:
+                    self._ended_roles[rows] = rows.role
                 rows.role = role
         self._binding = None
+
+    def return_roles(self) -> None:
+        """Follows a failed start, which leaves a closed module closed."""
+        for rows, role in self._ended_roles.items():
+            rows.role = role
 
     def given(self, group: Group) -> list[Tensor]:
         """Returns the parameters that the program put into a group."""

@@ -1,7 +1,6 @@
 """Notices when a table's results differ from those of a local weight."""
 
 import weakref
-import zlib
 from typing import Any
 
 from torch import Tensor
@@ -10,6 +9,7 @@ from paramo.rules import Rule
 from paramo.torch import private
 from paramo.torch.messages import RESET_MOMENTS, invalid, warn
 from paramo.torch.table.checkpoints.saved_rows import SavedRows
+from paramo.torch.table.checkpoints.shared_copies import SharedCopies
 from paramo.torch.table.rules import translate
 
 
@@ -19,11 +19,11 @@ class RowChecks:
     def __init__(self, name: str) -> None:
         self._name = name
         self.saved_rows = SavedRows(name)
+        self.copies = SharedCopies(name)
         self.has_outside_keys = False  # a lookup had one beyond the size
         self.knows_state = False  # `check_step` has seen it since a load
         self._warned_of_rule = False
         self._state: tuple[dict[str, Any], int] | None = None
-        self._saved: tuple[Tensor, int] | None = None
         self._shared: tuple[weakref.ref[Tensor], int] | None = None
 
     def check_step(
@@ -74,10 +74,6 @@ class RowChecks:
         self._state = None
         self.knows_state = False
 
-    def watch(self, saved: Tensor | None) -> None:
-        """Holds the rows of a state_dict until the next `check_saved`."""
-        self._saved = None if saved is None else (saved, _checksum(saved))
-
     def watch_data(self, value: Tensor | None) -> None:
         """Follows a tensor that PyTorch would share with the weight."""
         self._shared = None
@@ -85,7 +81,7 @@ class RowChecks:
             base = private.base_of(value)
             self._shared = weakref.ref(base), private.version(base)
 
-    def check_saved(self) -> None:
+    def check_saved(self, is_lookup: bool = False) -> None:
         """Reports a change to a copy that the program takes for the rows."""
         if self._shared is not None:
             value = self._shared[0]()
@@ -97,15 +93,5 @@ class RowChecks:
                     "changed, but the table holds a copy of it",
                     "assign it again, or change the weight itself",
                 )
-        saved = self._saved
-        self._saved = None
-        if saved and _checksum(saved[0]) != saved[1]:
-            raise invalid(
-                f"state_dict() holds a copy of {self._name}, so modifying it "
-                "does not change the rows",
-                "pass it to load_state_dict, or modify a clone",
-            )
-
-
-def _checksum(rows: Tensor) -> int:
-    return zlib.crc32(translate.array(rows.cpu().float()))
+        if self.copies.held:
+            self.copies.check(is_lookup)

@@ -40,6 +40,13 @@ class Role:
         """Whether the model is known to have taken no step in this cluster."""
         return False
 
+    def has_later_run(self, is_lookup: bool) -> bool:
+        """Whether another run has changed the model since this one ended."""
+        return False
+
+    def note_other_run(self) -> None:
+        """Another run of this process is about to change its model."""
+
     def origin(self) -> Origin | None:
         """Returns what a checkpoint records about the run that saves it."""
         return None

@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 
 from paramo.cluster import Cluster
-from paramo.errors import NotFound
+from paramo.errors import FailedPrecondition, NotFound
 from paramo.internal import Link
 from paramo.rules import Initializer, Rule
 from paramo.table import Table
@@ -141,7 +141,8 @@ class Rows:
         by_handle[id(self.gradient.handle)] = self
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Rows:
-        stored = self.stored()  # raises for a served version, which has no seed
+        with self.exporting():  # a served version has no seed, and is refused
+            stored = self.stored()
         pusher = self.pusher
         handle = self.gradient.handle
         spec = dataclasses.replace(
@@ -226,6 +227,8 @@ class Rows:
     def note_push(self) -> None:
         self.write_check.check_step()
         self.checks.saved_rows.check_step()
+        if self.checks.copies.held:
+            self.checks.copies.clear()
         self._writes.steps += 1
         self._kept.clear()
         self.was_resumed = self.was_loaded = False
@@ -271,6 +274,32 @@ class Rows:
                 f"{self.name} was opened read-only by attach",
                 "load or train a model that is not attached",
             )
+
+    def check_current(self, is_lookup: bool = False) -> None:
+        """Raises FailedPrecondition if the module's run has ended, and the
+        table has since left the module's dense layers behind."""
+        if self.is_served or not self._has_left_table():
+            return
+        if self.role.has_later_run(is_lookup) and not self.is_replaced():
+            raise FailedPrecondition(
+                f"a later run has changed {self.name}, which no longer fits "
+                "this module's dense layers",
+                action="read a module after its run",
+                hint="use the later run's module, or resume or attach this "
+                "one. To keep a module as it is, take copy.deepcopy(model) "
+                "before the next run",
+            )
+
+    @contextlib.contextmanager
+    def exporting(self) -> Iterator[None]:
+        """Surrounds a read of all rows, which must fit the dense layers."""
+        self.checks.check_saved()
+        self.check_current()
+        try:
+            yield
+        except NotFound as error:
+            self._check_present(error)
+            raise
 
     def source(self) -> Table:
         """Returns the table that lookups read."""
@@ -387,18 +416,20 @@ class Rows:
 
         A pull `for_write` does not decide yet whether the table resumes.
         """
+        if self.role.is_detached:
+            self.check_current(is_lookup=True)
         is_undecided = for_write and self._backing.table is None
         table = self.target.blank() if is_undecided else self.source()
         try:
             rows = table.pull(key_array(keys), codec="f32")
         except NotFound as error:
-            if self.is_replaced():
-                raise table_replaced(self.name) from error
+            self._check_present(error)
             raise
         return self.overlay(keys, torch.from_numpy(rows))
 
     def pull_shared(self, keys: Tensor) -> Tensor:
         """As `pull`, for consecutive keys. The result must not be changed."""
+        self.check_current(is_lookup=True)
         table = self.source()
         local = self.local
         if (
@@ -503,6 +534,10 @@ class Rows:
             self.local.padding = padding[0], torch.zeros_like(padding[1])
             self.local.keep_only_padding()
 
+    def _check_present(self, error: NotFound) -> None:
+        if self.is_replaced():
+            raise table_replaced(self.name) from error
+
     def _has_left_table(self) -> bool:
         """Whether it still reads the table of a run that has ended."""
         return self.table is not None and not self.loads_in_place
@@ -510,7 +545,8 @@ class Rows:
     def _keep_own_copy(self) -> None:
         """Downloads the stored rows, so that a write changes only the module,
         as it does for the dense layers."""
-        keys = self.stored_keys(_COPIED_BYTES_MAX // (4 * self.dim))
+        with self.exporting():
+            keys = self.stored_keys(_COPIED_BYTES_MAX // (4 * self.dim))
         if keys is None:
             raise invalid(
                 f"the run has ended, so a write to {self.name} must stay in "

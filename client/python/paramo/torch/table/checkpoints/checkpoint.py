@@ -133,7 +133,7 @@ def load_rows(
     rows: Rows, entries: dict[str, Any], metadata: dict[str, Any]
 ) -> None:
     """Makes the saved rows the only ones. Existing rows keep their moments."""
-    rows.checks.watch(None)
+    rows.checks.copies.clear(entries.values())
     rows.checks.saved_rows.note_load(entries.values())
     if team_of(rows.cluster).keeps_rows:
         return

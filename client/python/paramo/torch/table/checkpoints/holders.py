@@ -18,6 +18,8 @@ from paramo.torch import private
 from paramo.torch.tensor import sharded
 from paramo.torch.tensor.resizable import Resizable
 
+_STATE_DEPTH = 3  # as in state_dict["state"][0]["sum"]
+
 
 def memory_of(value: Any) -> Any:
     """Returns the storage of an ordinary tensor or of a shard, or else None."""
@@ -38,12 +40,33 @@ def tensors_beside(
     Args:
         known: such tensors. Older PyTorch hides those that have a view.
     """
-    found = [
-        x
-        for x in (*instances_of(Tensor), *known)
-        if type(x) is not nn.Parameter and memory_of(x) in storages
-    ]
+    found = _tensors_on(storages, known)
     return [list(_tensors_in(x)) for x in _holders_of(found)]
+
+
+def tensors_around(
+    storages: Collection[Any], known: Iterable[Any]
+) -> list[list[Tensor]]:
+    """As `tensors_beside`, for the nested dicts of an optimizer's state."""
+    found: list[Any] = _tensors_on(storages, known)
+    nests = []
+    for _ in range(_STATE_DEPTH):
+        found = [x for x in _holders_of(found) if isinstance(x, dict)]
+        nests += [list(_tensors_below(x, _STATE_DEPTH)) for x in found]
+    return nests
+
+
+def _tensors_on(storages: Collection[Any], known: Iterable[Any]) -> list[Any]:
+    tensors = *instances_of(Tensor), *known
+    return [x for x in tensors if memory_of(x) in storages]
+
+
+def _tensors_below(holder: dict[Any, Any], depth: int) -> Iterator[Tensor]:
+    for value in list(holder.values()):
+        if issubclass(type(value), dict) and depth > 1:
+            yield from _tensors_below(value, depth - 1)
+        elif issubclass(type(value), Tensor):
+            yield value
 
 
 def _holders_of(objects: list[Any]) -> list[Any]:

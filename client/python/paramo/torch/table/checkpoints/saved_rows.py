@@ -11,11 +11,12 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Collection, Iterable
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn, Protocol
 
 from torch import Tensor, nn
 from torch.utils.weak import WeakIdKeyDictionary
 
+from paramo.errors import InvalidArgument
 from paramo.torch import private
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table.checkpoints import unsaved
@@ -31,10 +32,18 @@ _copies: Any = WeakIdKeyDictionary()
 _fresh = weakref.WeakKeyDictionary[Any, "weakref.ref[SavedRows]"]()
 
 
-class _Stale(Tensor):
-    """Becomes the class of rows whose state dict has newer dense values."""
+class Owner(Protocol):
+    """Follows some copies, which a load into them makes fresh again."""
 
-    was: tuple[type, SavedRows]  # the tensor's class, and its table
+    def note_memory(self, rows: Any, /) -> None: ...
+
+    def refusal(self) -> InvalidArgument: ...
+
+
+class _Stale(Tensor):
+    """Becomes the class of a copy whose state dict has newer dense values."""
+
+    was: tuple[type, Owner]  # with the tensor's own class
 
     @classmethod
     def __torch_function__(
@@ -44,10 +53,10 @@ class _Stale(Tensor):
         next(x for x in given if isinstance(x, _Stale)).refuse()
 
     def refuse(self) -> NoReturn:
-        raise invalid(self.was[1]._old_copy(), _GET_AGAIN)
+        raise self.was[1].refusal()
 
     def __repr__(self, **_: Any) -> str:  # type: ignore[override]
-        return f"Stale({self.was[1]._old_copy()!r})"
+        return f"Stale({self.was[1].refusal().message!r})"
 
 
 class _Copy(NamedTuple):
@@ -99,7 +108,7 @@ class SavedRows:
             for value in state.values() if isinstance(state, dict) else state:
                 SavedRows.check_save(value)
         elif (copy := _find_copy(state)) and copy.steps != copy.owner._steps:
-            raise invalid(copy.owner._old_copy(), _GET_AGAIN)
+            raise copy.owner.refusal()
 
     def note_memory(self, rows: Any) -> None:
         """Takes a copy of the rows, or the weight that becomes the table, whose
@@ -156,21 +165,24 @@ class SavedRows:
         if lacks_rows and any(x.owner is self for x in list(_copies.values())):
             warn(f"{self._old_copy()}; {_GET_AGAIN}")
 
+    def refusal(self) -> InvalidArgument:
+        return invalid(self._old_copy(), _GET_AGAIN)
+
     def _expire(self, storages: set[Any]) -> None:
         """Applies the rule to these storages of `_fresh`."""
-        if not storages or self._model() is None:
+        if not storages or (model := self._model()) is None:
             return
         owners = {x: _fresh.pop(x)() or self for x in storages}
         if not (dense := self._dense_memory()):
             return
+        own = set(map(id, model.parameters()))
         for tensors in tensors_beside(storages, list(_copies)):
             if dense.isdisjoint(map(memory_of, tensors)):
                 continue
             for tensor in tensors:
                 owner = owners.get(memory_of(tensor))
-                if owner and type(tensor) is not nn.Parameter:
-                    vars(tensor)["was"] = type(tensor), owner
-                    tensor.__class__ = _Stale
+                if owner and id(tensor) not in own:
+                    make_stale(tensor, owner)
 
     def _dense_memory(self) -> set[Any]:
         """Returns the storages of the model's parameters that train."""
@@ -180,6 +192,11 @@ class SavedRows:
 
     def _old_copy(self) -> str:
         return f"the model's state dict has an older copy of {self._name}"
+
+
+def make_stale(tensor: Tensor, owner: Owner) -> None:
+    vars(tensor)["was"] = type(tensor), owner
+    tensor.__class__ = _Stale
 
 
 def is_stale(entry: Any) -> bool:
@@ -203,7 +220,7 @@ def check_usable(entries: Collection[Any]) -> None:
     for owner in {x.owner for x in copies if x}:
         is_old = _Copy(owner, owner._steps) not in copies
         if is_old and owner._dense_memory() & set(map(memory_of, entries)):
-            raise invalid(owner._old_copy(), _GET_AGAIN)
+            raise owner.refusal()
 
 
 def _storages_of(owners: list[SavedRows]) -> set[Any]:
