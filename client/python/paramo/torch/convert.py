@@ -174,7 +174,8 @@ def distribute(
 
     For several optimizers, call it once for each. They share a job, and those
     of one module share one model, which has the first one's name. If that
-    has a label, they also share it and, by default, its `existing`. With
+    has a label, they also share it and, by default, its `existing`. To train
+    the same parameters as another model, first close their optimizer. With
     dense="external", call it once, for the optimizer that holds the tables.
 
     Args:
@@ -236,7 +237,9 @@ def distribute(
     foreign.check_model(model, dense)
     unallocated.allocate_shared(model)
     cluster = cluster or default_cluster()
-    process.prepare(cluster, name, options["run"], optimizer, timeout, existing)
+    label = options["run"]
+    abandon = options.get("abandon", False)
+    process.prepare(cluster, name, label, optimizer, timeout, existing, abandon)
     name = name or default_model_name(cluster)
     optimizer = combined.unwrap(optimizer, dense)
     order.check_not_loaded(optimizer)
@@ -251,7 +254,7 @@ def distribute(
             model, Ranks(cluster, timeout), tables, table_options or {}
         )
         order.check_before(model, optimizer, tables)
-    bound = BoundModel.of(cluster, name, model, dense)
+    bound = BoundModel.of(cluster, name, model, dense, existing)
     resets = existing == "reset"
     reasons = selection.choose(
         model, optimizer, tables, dense, () if resets else _stored_dense(bound)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import weakref
 from collections.abc import Iterator
 from typing import Any
@@ -106,6 +107,11 @@ _registries = weakref.WeakKeyDictionary[Cluster, Registry]()
 def default_model_name(cluster: Cluster) -> str:
     """Reserves the name together with the certificate's prefix."""
     return registry(cluster).unused_name(Link(cluster).within_prefix("dense"))
+
+
+def is_default_name(cluster: Cluster, name: str) -> bool:
+    stem = Link(cluster).within_prefix("dense")
+    return bool(re.fullmatch(rf"{re.escape(stem)}(-\d+)?", name))
 
 
 def registry(cluster: Cluster) -> Registry:

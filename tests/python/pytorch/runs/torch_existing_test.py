@@ -1,7 +1,10 @@
 """A sweep, a notebook and a launcher get the right model, or a refusal."""
 
 import contextlib
+import copy
 import functools
+import os
+import subprocess
 import sys
 import threading
 from concurrent import futures
@@ -82,10 +85,14 @@ def test_a_refused_label_leaves_the_last_run_intact(start):
 @released
 @pytest.mark.parametrize("label", [None, "monday"])
 def test_a_rerun_cell_needs_existing_or_its_label(start, label):
-    start(label, None).train(BATCHES[:3])
-    if not label:
+    earlier = start(label, None).train(BATCHES[:1])
+    for other in None, "tuesday":
         with refused():
-            start(label, None, seed=1)
+            start(other, None, seed=1)
+    if label:
+        with refused("abandon=True"):
+            start("tuesday", "resume", seed=1)
+    earlier.train(BATCHES[1:3])
     with (run := start(label, None if label else "resume", seed=2)).optimizer:
         run.train(BATCHES[3:]).assert_has(BATCHES)
 
@@ -135,6 +142,54 @@ def test_folds_may_reuse_one_module(client, name):
             torch.testing.assert_close(take_steps(model, optimizer), expected)
 
 
+@pytest.mark.parametrize("part", [slice(None), slice(1, None)])
+def test_a_new_name_does_not_train_the_open_model(client, name, part):
+    def weights(name):
+        with remote.attach(model := small_model(), name, client):
+            return copy.deepcopy(dict(model.state_dict()))
+
+    model = small_model()
+    start = functools.partial(remote.distribute, model, cluster=client)
+    base = take_steps(model, first := start(adagrad(model), name=name))
+    with pytest.raises(paramo.InvalidArgument, match=r"first call close\(\)"):
+        start(adagrad(model[part]), name=f"{name}-tuned")
+    first.close()
+    with start(adagrad(model), name=f"{name}-tuned") as optimizer:
+        tuned = take_steps(model, optimizer)
+    torch.testing.assert_close(weights(name), base)
+    torch.testing.assert_close(weights(f"{name}-tuned"), tuned)
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+@pytest.mark.parametrize("existing", ["reset", "adapt"])
+def test_a_further_optimizers_name_discards_no_model(
+    client, name, dense, existing
+):
+    model = small_model()
+    start = functools.partial(remote.distribute, cluster=client, name=name)
+    head = {"name": f"{name}-head", "existing": existing}
+    with (
+        start(model, adagrad(model[0])) as first,
+        start(model, adagrad(model[1]), **head),
+    ):
+        trained = take_steps(model, first)
+    with refused("another name="):
+        start(model := small_model(), adagrad(model), dense=dense, **head)
+    with remote.attach(model, name, client):
+        torch.testing.assert_close(dict(model.state_dict()), trained)
+
+
+@released
+def test_a_name_is_text_of_1_to_128_bytes(start, name):
+    for bad in "", 3, "x" * 129, "\N{EURO SIGN}" * 43:
+        with pytest.raises(paramo.InvalidArgument, match="1 to 128 bytes"):
+            start(None, name=bad)
+    longest = name.replace(".", "-").ljust(128, "x")
+    finished(start("monday", name=longest), BATCHES[:3])
+    with (run := start("tuesday", name=longest, seed=1)).optimizer:
+        assert_weights(run.train(BATCHES[3:]).model, BATCHES)
+
+
 def test_an_optimizer_without_a_model_needs_existing(client, name):
     def wrap(_, plain, scheduler, **options):
         return remote.DistributedOptimizer(plain, client, name=name, **options)
@@ -149,25 +204,81 @@ def test_an_optimizer_without_a_model_needs_existing(client, name):
     )
 
 
-@pytest.mark.parametrize("placement", ["servers"])
-@pytest.mark.parametrize(
-    ("existing", "steps"), [(None, 0), (None, 2), ("reset", 2)]
-)
-def test_parallel_trials_cannot_share_a_name(
-    start, address, monkeypatch, existing, steps
-):
-    def other_trial(cluster, _):
-        with refused("name="):
-            finished(start(None, existing, cluster=cluster), BATCHES[:1])
-
+@pytest.fixture
+def as_processes(monkeypatch):
+    """Makes each thread pass for a process of its own."""
     monkeypatch.setattr(heartbeat, "BEAT_SECONDS", 0.05)
     monkeypatch.setattr(
         heartbeat, "_process", lambda: str(threading.get_ident())
     )
-    with (run := start(None, existing)).optimizer:
+
+
+@pytest.mark.parametrize("placement", ["servers"])
+@pytest.mark.parametrize(
+    ("label", "existing", "steps"),
+    [
+        (None, None, 0),
+        (None, None, 2),
+        (None, "reset", 2),
+        (None, "resume", 2),
+        ("sweep", "reset", 0),
+        ("sweep", "reset", 2),
+    ],
+)
+@pytest.mark.usefixtures("as_processes")
+def test_parallel_trials_cannot_share_a_name(
+    start, address, capfd, label, existing, steps
+):
+    def other_trial(cluster, _):
+        with refused("name="):
+            finished(start(label, existing, cluster=cluster), BATCHES[:1])
+
+    with (run := start(label, existing)).optimizer:
         run.train(BATCHES[:steps])
         run_workers(address, 1, other_trial)
         run.train(BATCHES[steps:]).assert_has(BATCHES)
+    assert "later steps" not in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("placement", ["servers"])
+@pytest.mark.usefixtures("as_processes")
+def test_a_lone_worker_does_not_train_from_an_outdated_start(start, address):
+    finished(start(None), BATCHES[:2])
+    with (late := start(None)).optimizer:
+        run_workers(
+            address,
+            1,
+            lambda x, _: finished(start(None, cluster=x), BATCHES[2:4]),
+        )
+        for _ in range(2):
+            with refused("name="):
+                late.train(BATCHES[2:3])
+    with (run := start(None)).optimizer:
+        run.train(BATCHES[4:]).assert_has(BATCHES)
+
+
+@pytest.mark.parametrize("placement", ["job"])
+@pytest.mark.usefixtures("as_processes")
+def test_a_lone_worker_waits_its_turn_after_a_job(start, address, name):
+    def alone(cluster, _):
+        options = {"cluster": cluster, "name": name, "existing": "resume"}
+        run = Trainer(functools.partial(remote.distribute, **options))
+        return finished(run, BATCHES[3:]).assert_has(BATCHES)
+
+    with (run := start(None)).optimizer:
+        run.train(BATCHES[:2])
+        with refused("workers="):
+            run_workers(address, 1, alone)
+        run.train(BATCHES[2:3])
+    run_workers(address, 1, alone)
+
+
+def test_a_restart_knows_that_a_local_process_has_exited():
+    own = heartbeat._process()
+    with subprocess.Popen(["true"]) as child:
+        ended = own.replace(str(os.getpid()), str(child.pid), 1)
+    assert heartbeat._has_exited(ended) and not heartbeat._has_exited(own)
+    assert not heartbeat._has_exited(f"{ended}-other")
 
 
 def test_folds_share_a_named_table_only_on_request(client, name):

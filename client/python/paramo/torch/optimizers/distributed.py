@@ -151,10 +151,17 @@ class DistributedOptimizer(RunOptimizer):
         if model is not None:
             is_alone = workers == team_of(cluster).size == 1
             foreign.check_batch_norm(model, "servers", is_alone)
-        process.prepare(cluster, name, label, optimizer, timeout, existing)
+        process.prepare(
+            cluster, name, label, optimizer, timeout, existing, abandon
+        )
         self.name = name or default_model_name(cluster)
         self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
         loaded = Position.found_in(self.param_groups)
+        bound = None
+        if model is not None:
+            bound = BoundModel.of(
+                cluster, self.name, model, "servers", existing
+            )
         self._paramo_adopt(
             made := Run(
                 functools.partial(
@@ -168,9 +175,7 @@ class DistributedOptimizer(RunOptimizer):
                 cluster,
                 self.name,
                 optimizer,
-                None
-                if model is None
-                else BoundModel.of(cluster, self.name, model, "servers"),
+                bound,
                 given,
                 Position(data=loaded.data if loaded else None),
                 existing,

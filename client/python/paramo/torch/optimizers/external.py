@@ -115,7 +115,7 @@ class ExternalOptimizer(RunOptimizer):
             cluster,
             name,
             optimizer,
-            BoundModel.of(cluster, name, model, "external"),
+            BoundModel.of(cluster, name, model, "external", existing),
             extras.by_argument(scheduler, scaler, state),
             Position(),
             check_existing(existing, "adapt"),

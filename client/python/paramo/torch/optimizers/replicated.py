@@ -150,7 +150,9 @@ class ReplicatedOptimizer(RunOptimizer):
         foreign.check_batch_norm(model, "allreduce", is_alone)
         if label and checkpoint_steps is None:
             checkpoint_steps = 200
-        process.prepare(cluster, name, label, optimizer, timeout, existing)
+        process.prepare(
+            cluster, name, label, optimizer, timeout, existing, abandon
+        )
         network.update(
             min_size=min_workers, max_size=max_workers, timeout=timeout
         )
@@ -164,7 +166,7 @@ class ReplicatedOptimizer(RunOptimizer):
             cluster,
             name,
             optimizer,
-            BoundModel.of(cluster, name, model, "allreduce"),
+            BoundModel.of(cluster, name, model, "allreduce", existing),
             extras.by_argument(scheduler, scaler, state),
             _own_progress(optimizer, steps, epoch),
             check_existing(existing, "adapt"),

@@ -17,12 +17,17 @@ from paramo.errors import Cancelled, FailedPrecondition
 from paramo.internal import Link
 from paramo.job import Job
 from paramo.torch import open_runs
-from paramo.torch.messages import invalid
+from paramo.torch.messages import invalid, say
+from paramo.torch.model import runs
 from paramo.torch.open_runs import Reason
-from paramo.torch.registry import registry
+from paramo.torch.registry import is_default_name, registry
+from paramo.torch.run.facts import Occasion, Survey
 from paramo.torch.run.save_facts import Change
+from paramo.torch.run.start_table import Refusal, choose
 from paramo.torch.run.state import RunState
 from paramo.torch.table.rules import placeholder
+
+_NAME_BYTES_MAX = 128  # of a model's name in the coordinator's history
 
 
 def place_of(cluster: Cluster) -> object:
@@ -43,9 +48,12 @@ def prepare(
     optimizer: Optimizer,
     timeout: float,
     existing: str | None,
+    abandon: bool,
 ) -> None:
     """Makes room for a run, and sets how long it waits for the cluster."""
-    make_room(cluster, name, label, optimizer, existing == "reset")
+    if name is not None:
+        _check_name(cluster, name, optimizer)
+    make_room(cluster, name, label, optimizer, existing, abandon)
     Link(cluster).await_coordinator(timeout)
 
 
@@ -54,7 +62,8 @@ def make_room(
     name: str | None,
     label: str | None,
     optimizer: Optimizer,
-    resets: bool = False,
+    existing: str | None = None,
+    abandon: bool = False,
 ) -> None:
     """Saves this thread's earlier run of a name, which stays unfinished.
 
@@ -63,8 +72,10 @@ def make_room(
 
     Raises:
         InvalidArgument: `optimizer` trains another part of that run's module.
-        FailedPrecondition: a resume would undo changes to that module.
+        FailedPrecondition: a resume would undo changes to that module, or the
+            start would be refused once that run has ended.
     """
+    resets = existing == "reset"
     for run in reversed(open_runs.started_at(place_of(cluster))):
         state = run.state
         has_lost = state.cluster.closed
@@ -87,6 +98,8 @@ def make_room(
         elif must_end or (state.model and state.cluster is cluster):
             if not (resets or has_lost):
                 _check_stored(state, optimizer)
+                if run.placement.team.size == len(state.model_runs()) == 1:
+                    _check_start(state, label, existing, abandon)
             # A group's job has the clock of its saves, so only a reset ends it.
             is_last = resets and not has_lost and run.placement.team.size == 1
             continues = state.label or (is_group and not is_last)
@@ -95,6 +108,7 @@ def make_room(
                 _keep_job(cluster)
             run.end(reason, Cancelled("the process has started the run again"))
             run.was_replaced = True
+            say(f"this start has ended the open optimizer of {name!r}")
             registry(cluster).reruns.add(state.name)
         elif state.model and not Link(state.cluster).shared:
             open_runs.release_recent(run)
@@ -121,6 +135,59 @@ def is_rerun(cluster: Cluster, name: str) -> bool:
 
 def note_start(cluster: Cluster, name: str) -> None:
     registry(cluster).reruns.discard(name)
+
+
+def _check_name(cluster: Cluster, name: str, optimizer: Optimizer) -> None:
+    """Refuses a name that would not be that of a model of its own. A further
+    optimizer of a module differs from the first in its parameters."""
+    is_text = isinstance(name, str) and name.isprintable()
+    if not (is_text and 0 < len(name.encode()) <= _NAME_BYTES_MAX):
+        raise invalid(
+            f"name is {name!r:.80}",
+            f"pass printable text of 1 to {_NAME_BYTES_MAX} bytes",
+        )
+    for run in () if is_default_name(cluster, name) else registry(cluster).runs:
+        state = run.state
+        if state.model is None or state.name == name:
+            continue
+        given, held = map(parameters_of, (optimizer, state.optimizer))
+        is_inside = given <= set(state.model.module.parameters())
+        if is_inside and (given <= held or held <= given):
+            raise invalid(
+                f"the open optimizer {state.name!r} has the same parameters, "
+                f"so {name!r} would train model {state.model.name!r}",
+                "first call close() on that optimizer. To give that model a "
+                "further optimizer, leave out name=",
+            )
+
+
+def _check_start(
+    state: RunState, label: str | None, existing: str | None, abandon: bool
+) -> None:
+    """Asks the table of starts while a model's only run is still open, so that
+    a refusal leaves that run as it is."""
+    if not (state.model and state.progress.steps):
+        return
+    store = state.model.store
+    listed = runs.read(store, since=label) if label else []
+    if any(x["name"] == label for x in listed):
+        return
+    last = next((x for x in listed[-1:] if x["name"] == state.label), {})
+    facts = state.decision.plan.facts._replace(
+        label=label,
+        existing=existing,
+        abandons=abandon,
+        is_rerun=True,
+        occasion=Occasion.NEW if label else Occasion.UNKNOWN,
+        last_run=state.label,
+        is_last_open=bool(last.get("optimizers")),
+        is_listed=False,
+        survey=Survey(bool(store.manifest()), store.phase()),
+        is_trained=True,
+        has_peers=False,
+    )
+    if isinstance(outcome := choose(facts), Refusal):
+        raise outcome.error(facts)
 
 
 def _keep_job(cluster: Cluster) -> None:

@@ -30,6 +30,12 @@ def any_trained(cluster: Cluster, tensors: Iterable[Any]) -> bool:
     return any(x["count"].max() > 1 for x in link.read_states(opened))
 
 
+def _tensor_name(prefix: str, place: str) -> str:
+    """A tensor's name needs a dot, which a shortened name may have lost."""
+    name = table_name(f"{prefix}.{place}")
+    return name if "." in name else f"{name}.0"
+
+
 class Naming:
     """Matches parameters by name if it has the model, and else by position.
 
@@ -100,7 +106,7 @@ class Naming:
                 name = self._assigned.get(self._keys.get(parameter, ""))
                 if name is None:
                     places = (f"{number}.{i}" for i in itertools.count(index))
-                    names = (table_name(f"{self.prefix}.{x}") for x in places)
+                    names = (_tensor_name(self.prefix, x) for x in places)
                     name = next(x for x in names if x not in taken)
                     taken.add(name)
                 yield name, parameter, group
