@@ -16,12 +16,13 @@ inline bool MayBeRoundedId(double value) {
 
 // A spreadsheet also shortens an id of 12 digits or more, as to 1.23457E+11.
 inline bool MayBeRoundedId(absl::string_view text) {
-  const bool is_float =
-      absl::StrContains(text, '.') || absl::StrContainsIgnoreCase(text, "e+");
+  const bool has_exponent = text.find_first_of("eE") != absl::string_view::npos;
+  // Without these, an e is a digit of a hexadecimal id.
+  const bool is_float = absl::StrContains(text, '.') ||
+                        (has_exponent && absl::StrContains(text, '+'));
   double value = 0;
   if (!is_float || !absl::SimpleAtod(text, &value)) return false;
-  return absl::StrContainsIgnoreCase(text, 'e') ? std::abs(value) >= 1e11
-                                                : MayBeRoundedId(value);
+  return has_exponent ? std::abs(value) >= 1e11 : MayBeRoundedId(value);
 }
 
 }  // namespace paramo
