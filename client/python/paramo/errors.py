@@ -95,6 +95,8 @@ class ParamoError(Exception):
             return "a federation's model changes only by complete rounds"
         if self.action.startswith("snapshot "):
             return "tables change only when a restore completes"
+        if self.action == "table erase":
+            return "rows may be deleted already; a repeat is safe"
         if self.action.startswith("collective"):
             return "unchanged"
         if self.applied is None and not self.action.startswith("pull"):

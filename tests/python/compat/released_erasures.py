@@ -23,8 +23,8 @@ def cluster_in(directory: Path) -> StorageCluster:
     )
 
 
-def erase(nodes: StorageCluster, key: int) -> None:
-    nodes.cli("table", "erase", "after.rows", f"--key={key}")
+def erase(nodes: StorageCluster, key: int, *flags: str) -> None:
+    nodes.cli("table", "erase", "after.rows", f"--key={key}", *flags)
 
 
 def write(directory: Path) -> None:

@@ -14,6 +14,8 @@ import paramo
 pytestmark = pytest.mark.in_memory
 
 RELEASES = ["52d45c07"]
+# The archives' clusters remember stores below this folder, which are gone.
+RECORDED_IN = "/tmp"
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -33,7 +35,7 @@ def test_an_erased_key_stays_out_of_earlier_states(
             )
             assert contents(client.table("probe.rows")) == rows
             # Only the model's stored former name leads to the snapshot's table.
-            erasures.erase(nodes, 0)
+            erasures.erase(nodes, 0, f"--forget-store={RECORDED_IN}")
             del rows[0]
             client.restore("whole", tmp_path / "snapshots")
             assert contents(client.table("before.rows")) == rows
@@ -52,7 +54,9 @@ def test_the_first_erasure_moves_the_record_of_0_11_0_to_logs(
             train(client.table("after.rows"), [erasures.ERASED])
             client.snapshot("retrained", tmp_path / "later")
             # The cluster does not know the archive's stores at their new path.
-            client.erase("after.rows", [], stores=snapshots)
+            client.erase(
+                "after.rows", [], stores=snapshots, forget_stores=RECORDED_IN
+            )
         nodes.kill()
         nodes.start()
         # A request with `all_tables`; the response has old entries and logs.

@@ -1,5 +1,7 @@
 """Serving processes and attached models stop returning erased rows."""
 
+import contextlib
+
 import numpy as np
 import pytest
 from serving.scored_models import predict, write_csv, write_job
@@ -142,15 +144,28 @@ def test_a_loaded_checkpoint_leads_erasures_to_its_store(
 ):
     torch = pytest.importorskip("torch")
     paramo_torch = pytest.importorskip("paramo.torch")
-    options = {"name": name, "snapshots": tmp_path}
-    saved = paramo_torch.Embedding(None, 2, cluster=cluster, **options)
-    saved(torch.tensor([1, 2]))
-    state = saved.state_dict()
-    with paramo.connect(paramo.LocalCluster(shards=1)) as other:
-        loaded = paramo_torch.Embedding(None, 2, cluster=other, **options)
-        loaded(torch.tensor([1]))
-        loaded.load_state_dict(state)
-        assert other.erase(name, [1]).stores == [str(tmp_path)]
+
+    @contextlib.contextmanager
+    def trained(where):
+        options = {"name": f"{name}-rows", "snapshots": tmp_path}
+        model = torch.nn.Sequential(
+            paramo_torch.Embedding(None, 2, cluster=where, **options)
+        )
+        plain = torch.optim.SGD(model.parameters(), lr=1)
+        with paramo_torch.distribute(model, plain, where, name=name) as steps:
+            model(torch.tensor([1, 2])).sum().backward()
+            steps.step()
+            yield model
+
+    with trained(cluster) as model:
+        state = model.state_dict()
+    with (
+        paramo.connect(paramo.LocalCluster(shards=1)) as other,
+        trained(other) as model,
+    ):
+        assert other.erase(f"{name}-rows", [3]).stores == []
+        model.load_state_dict(state)
+        assert other.erase(f"{name}-rows", [1]).stores == [str(tmp_path)]
 
 
 def test_a_model_from_a_snapshot_or_a_checkpoint_obeys(cluster, name, tmp_path):

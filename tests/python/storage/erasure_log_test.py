@@ -285,7 +285,7 @@ def test_a_store_that_is_away_fails_the_erasure(client, other, table, tmp_path):
     store, away = tmp_path / "store", tmp_path / "away"
     client.snapshot("s", store, tables=table.name)
     store.rename(away)
-    with pytest.raises(paramo.Aborted, match="Mount or repair"):
+    with pytest.raises(paramo.Aborted, match="(?s)Mount or.*may be deleted"):
         client.erase(table.name, [1])
     store.mkdir()
     with pytest.raises(paramo.Aborted, match="no longer holds a store"):
