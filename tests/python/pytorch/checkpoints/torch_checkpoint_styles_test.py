@@ -139,6 +139,9 @@ def test_a_release_that_drops_moments_is_refused(
         run.save_midway("direct", tmp_path)
         with pytest.raises(paramo.FailedPrecondition, match="not pass on"):
             run.load(tmp_path)
+        # `dcp.load` has filled the dense layers, but not the table.
+        with pytest.raises(paramo.InvalidArgument, match="holds a copy"):
+            run.optimizer.__exit__(None, None, None)
 
 
 def test_a_release_with_other_flat_keys_is_refused(start, monkeypatch):

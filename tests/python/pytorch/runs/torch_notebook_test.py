@@ -48,14 +48,15 @@ def test_a_rerun_cell_continues_its_earlier_run(start, client, name, label):
 @released
 @pytest.mark.parametrize("label", [None, "monday"])
 def test_the_optimizer_of_an_earlier_cell_refuses_to_step(
-    start, client, name, label
+    start, client, name, placement, label
 ):
     earlier = start(label).train(BATCHES[:3])
     with (run := start(label, seed=1)).optimizer:
         run.train(BATCHES[3:])
     with pytest.raises(paramo.FailedPrecondition, match="that run again"):
         earlier.optimizer.step()
-    with pytest.raises(paramo.ParamoError, match="run again|no open optimizer"):
+    cause = "run again" if placement == "replicate" else "a later run"
+    with pytest.raises(paramo.FailedPrecondition, match=cause):
         earlier.train(BATCHES[:1])
     assert_weights(attached(client, name), BATCHES)
 

@@ -383,7 +383,8 @@ def test_the_main_path_inspects_only_in_a_load_and_hooks_nothing(
 def test_only_two_files_can_inspect_or_hook_the_process():
     """The hooks of `building` and of `lookups=` end with their block or call,
     which the tests of those features check. `transfer.py` changes only a forked
-    child of a process that has used a GPU."""
+    child of a process that has used a GPU. The heap is searched only for a kept
+    state dict, and for a scheduler at a restart."""
     pattern = re.compile(r"currentframe|_getframe|inspect\.stack|import gc|"
                          r"instances_of|register_(optimizer|module)_\w+_hook")
     found = {(path.name, match[0])
@@ -393,6 +394,9 @@ def test_only_two_files_can_inspect_or_hook_the_process():
     assert found == {
         ("build.py", "register_module_parameter_registration_hook"),
         ("dry_run.py", "register_module_forward_pre_hook"),
+        ("holders.py", "import gc"),
+        ("holders.py", "instances_of"),
+        ("script.py", "instances_of"),
         ("transfer.py", "import gc")}
 
 
