@@ -264,3 +264,18 @@ def test_parallel_trials_of_one_name_get_the_remedy(address, name, other):
             runs.append(stack.enter_context(run))
         for (model, _), run in zip(models, runs, strict=True):
             step(model, run)
+
+
+def test_a_run_beside_an_open_hybrid_needs_its_own_connection(
+    address, cluster, name
+):
+    with remote.distribute(*build(), cluster, name=name, dense="allreduce"):
+        with pytest.raises(paramo.InvalidArgument, match="is open on this"):
+            remote.distribute(*build(), cluster, name=f"{name}-other")
+        model, plain = build()
+        with paramo.connect(address) as own:
+            with remote.distribute(
+                model, plain, own, name=f"{name}-own"
+            ) as run:
+                step(model, run)
+            assert run.steps == 1

@@ -88,6 +88,11 @@ class OnServers(Placement):
         member = Link(cluster).member
         users = registry(cluster).job_users
         cleanup.callback(self.dense.close)
+        if registry(cluster).team:
+            raise invalid(
+                'a run with dense="allreduce" is open on this connection',
+                "close its optimizer first, or pass cluster=paramo.connect()",
+            )
         if member:
             member.await_leases()
         if sync is None:
