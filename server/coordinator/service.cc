@@ -425,13 +425,12 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
                           const v1::PublishRestoreRequest* request,
                           v1::PublishRestoreReply* reply) override {
     return Run("PublishRestore", context, request,
-               [=, this](Core& core, absl::Duration now, Core::Done done) {
+               [=](Core& core, absl::Duration now, Core::Done done) {
                  const tls::Identity caller = CallerOf(*context);
                  absl::Status allowed =
                      CheckStagingScope(caller, *request, *core.published());
                  if (!allowed.ok()) return done(allowed);
-                 allowed =
-                     driver_.erasures().NoteSource(core, caller, *request);
+                 allowed = ErasureSharer::NoteSource(core, *request);
                  if (!allowed.ok()) return done(allowed);
                  // A run of `replicate` has only a group under its job's name.
                  for (const std::string& job : request->remove_jobs()) {

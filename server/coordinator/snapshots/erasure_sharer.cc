@@ -19,8 +19,8 @@ namespace paramo {
 namespace {
 
 constexpr char kNoConsent[] =
-    "a trainer has loaded the table from it, and the cluster writes there only "
-    "if you name it with --store";
+    "this cluster has only loaded the table from it, so it may be another "
+    "cluster's; name it with --store or --forget-store";
 
 v1::WrittenStores UpdateWrittenStores(Core& core,
                                       const v1::ShareErasuresRequest& request) {
@@ -112,8 +112,7 @@ absl::Status ErasureSharer::Poll(Core& core,
 }
 
 absl::Status ErasureSharer::NoteSource(
-    Core& core, const tls::Identity& caller,
-    const v1::PublishRestoreRequest& request) const {
+    Core& core, const v1::PublishRestoreRequest& request) {
   if (request.dry_run() || request.source_tables().empty()) {
     return absl::OkStatus();
   }
@@ -123,10 +122,8 @@ absl::Status ErasureSharer::NoteSource(
     PARAMO_RETURN_IF_ERROR(ValidateName("table name", table));
     logs.insert_range(ListErasureLogs(table));
   }
-  // With a list of locations, CopyTo refuses every other store.
-  const bool needs_consent = locations_.empty() && caller.role == tls::kTrainer;
   core.snapshot_outcomes().EditWrittenStores([&](v1::WrittenStores& list) {
-    NoteLoadedStore(request.url(), logs, needs_consent, list);
+    NoteLoadedStore(request.url(), logs, list);
   });
   return absl::OkStatus();
 }

@@ -47,8 +47,8 @@ class ErasureSharer {
 
   // Lists the store that a load has read, on the coordinator's loop.
   // Errors: INVALID_ARGUMENT
-  absl::Status NoteSource(Core& core, const tls::Identity& caller,
-                          const v1::PublishRestoreRequest& request) const;
+  static absl::Status NoteSource(Core& core,
+                                 const v1::PublishRestoreRequest& request);
 
   // Blocks. Errors: those of CopyOwnErasures
   absl::Status Copy(const std::string& log, erasure::StoreRuns& store);

@@ -79,12 +79,12 @@ void NoteWrittenStore(const std::string& url, const std::set<std::string>& logs,
 }
 
 void NoteLoadedStore(const std::string& url, const std::set<std::string>& logs,
-                     bool needs_consent, v1::WrittenStores& list) {
+                     v1::WrittenStores& list) {
   const auto known = FindWrittenStore(url, list);
   const bool has_consent =
       known != list.mutable_stores()->end() && !known->needs_consent();
   NoteWrittenStore(url, logs, list);
-  FindWrittenStore(url, list)->set_needs_consent(needs_consent && !has_consent);
+  FindWrittenStore(url, list)->set_needs_consent(!has_consent);
 }
 
 void NoteNamedStore(const std::string& url, v1::WrittenStores& list) {

@@ -22,11 +22,10 @@ v1::WrittenStores& GetWrittenStores(v1::StoredSnapshots& outcomes);
 void NoteWrittenStore(const std::string& url, const std::set<std::string>& logs,
                       v1::WrittenStores& list);
 
-// Notes that tables with these logs are loaded from `url`. With
-// `needs_consent`, the cluster does not write to a store that only this call
-// has listed.
+// Notes that tables with these logs are loaded from `url`. The cluster does not
+// write to a store that only this call has listed.
 void NoteLoadedStore(const std::string& url, const std::set<std::string>& logs,
-                     bool needs_consent, v1::WrittenStores& list);
+                     v1::WrittenStores& list);
 
 // Notes that an operator has named a store, which may have any table.
 void NoteNamedStore(const std::string& url, v1::WrittenStores& list);

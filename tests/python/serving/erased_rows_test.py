@@ -165,7 +165,8 @@ def test_a_loaded_checkpoint_leads_erasures_to_its_store(
     ):
         assert other.erase(f"{name}-rows", [3]).stores == []
         model.load_state_dict(state)
-        assert other.erase(f"{name}-rows", [1]).stores == [str(tmp_path)]
+        with pytest.raises(paramo.Aborted, match=str(tmp_path)):
+            other.erase(f"{name}-rows", [1])
 
 
 def test_a_model_from_a_snapshot_or_a_checkpoint_obeys(cluster, name, tmp_path):

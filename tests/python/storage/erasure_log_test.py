@@ -315,7 +315,7 @@ def test_one_option_forgets_the_deleted_stores_in_a_folder(
 
 
 @pytest.mark.parametrize("kind", ["restore", "resume", "branch"])
-def test_a_store_gets_the_erasures_of_a_cluster_that_loads_from_it(
+def test_an_erasure_asks_about_a_store_that_was_only_loaded_from(
     client, other, name, tmp_path, kind
 ):
     rows = make_model(client, name, rows=len(KEYS)).name
@@ -329,7 +329,11 @@ def test_a_store_gets_the_erasures_of_a_cluster_that_loads_from_it(
         other.models.branch(name, 1, f"{name}-branch", store=tmp_path)
         other.table(rows, 2)  # it has only the name in common
     expected = [] if kind == "branch" else [version.snapshot_url]
-    assert other.erase(rows, [1]).stores == expected
+    if expected:
+        with pytest.raises(paramo.Aborted, match="--store or --forget-store"):
+            other.erase(rows, [1])
+        assert not list(tmp_path.rglob("erased"))
+    assert other.erase(rows, [1], stores=expected).stores == expected
     paramo.SnapshotStore(source[1]).export(source[0], rows, tmp_path / "x.npz")
     assert (1 in np.load(tmp_path / "x.npz")["keys"]) == (kind == "branch")
     assert other.erase(rows, [2], forget_stores=source[1]).stores == []
@@ -490,7 +494,7 @@ def test_a_trainer_does_not_choose_where_an_erasure_is_written(
             secure.connect("trainer:ctr:ads.") as trainer,
         ):
             trainer.restore("s", store)
-            with pytest.raises(paramo.Aborted, match="a trainer has loaded"):
+            with pytest.raises(paramo.Aborted, match="has only loaded"):
                 admin.erase("ads.loaded", [1])
             assert not (store / "erased").exists()
             admin.erase("ads.loaded", [1], stores=store)
