@@ -91,7 +91,8 @@ class Packing:
             if not real and (private or entry.floating):
                 kind = "constant"
             if real and kind == "constant":
-                real = bool(np.all(np.abs(to_numpy(tensor)) < 3.4e38))
+                limit = np.float64(3.4e38)  # a float takes the array's type
+                real = bool(np.all(np.abs(to_numpy(tensor)) < limit))
             if real:
                 layout += f"{name} {'x'.join(map(str, entry.shape))}\n"
             if kind != "parameter":

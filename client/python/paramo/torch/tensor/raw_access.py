@@ -55,6 +55,8 @@ def allow(buffers: Sequence[Tensor], streams: Sequence[Any]) -> None:
             for index, storage in enumerate(storages):
                 if streams[index] == stream and not storage.nbytes():
                     storage.resize_(buffers[index].nbytes)
+    with transfer.between(set(streams)):
+        pass  # the stream that fills the memory waits for its last users
 
 
 @functools.cache

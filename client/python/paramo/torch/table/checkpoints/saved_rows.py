@@ -21,6 +21,7 @@ from paramo.torch import private
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table.checkpoints import unsaved
 from paramo.torch.table.checkpoints.holders import memory_of, tensors_beside
+from paramo.torch.tensor import sharded
 
 _GET_AGAIN = (
     "get the model's state again for each checkpoint. To keep a state, take "
@@ -195,8 +196,10 @@ class SavedRows:
 
 
 def make_stale(tensor: Tensor, owner: Owner) -> None:
-    vars(tensor)["was"] = type(tensor), owner
-    tensor.__class__ = _Stale
+    """Leaves a dense layer's `DTensor` alone, whose class cannot change."""
+    if not sharded.is_sharded(tensor):
+        vars(tensor)["was"] = type(tensor), owner
+        tensor.__class__ = _Stale
 
 
 def is_stale(entry: Any) -> bool:
