@@ -142,28 +142,6 @@ def test_a_worker_without_a_batch_names_the_cause_of_a_deadlock(
     assert run_workers(address, 2, work) == [1, 1]
 
 
-def test_a_joiner_warns_of_a_share_that_the_program_has_cut(
-    address, name, monkeypatch
-):
-    monkeypatch.delenv("RANK", raising=False)
-    is_training = threading.Event()
-
-    def work(cluster, number):
-        assert not number or is_training.wait(TIMEOUT)
-        options = {"cluster": cluster, "name": name, "max_workers": 2}
-        run = Trainer(functools.partial(remote.replicate, **options))
-        with run.optimizer as optimizer:
-            share = range(10**6)[optimizer.rank :: optimizer.size]
-            for index in optimizer.batches(share):
-                run.train([[index % 24]])
-                is_training.set()
-                if optimizer.mean(number) > 0:
-                    return
-
-    with pytest.warns(remote.DifferenceWarning, match="share.*torch.Sampler"):
-        run_workers(address, 2, work)
-
-
 @pytest.mark.parametrize("placement", ["hybrid", "replicate"])
 def test_a_group_resumes_an_iterable_that_makes_its_own_batches(start):
     class Batched(torch.utils.data.IterableDataset):

@@ -327,7 +327,12 @@ TEST(HealthChecks, EveryAlertHasACheckThatFindsItsCondition) {
 }
 
 TEST(HealthChecks, FiguresAtTheThresholdsAreGood) {
-  const Cluster cluster;
+  Cluster cluster;
+  cluster.state.add_tables()->mutable_spec()->set_name("ads.erased-keys");
+  v1::ErasureLog& log = *cluster.state.add_erasure_logs();
+  log.set_name("ads.erased-keys");
+  log.set_keys(75);
+  cluster.state.set_erased_keys_max(100);
   EXPECT_EQ(RunChecks(cluster.seen).size(), AllChecks().size());
   EXPECT_THAT(cluster.Report(), IsEmpty());
 }

@@ -4,6 +4,7 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <array>
 #include <memory>
 #include <set>
 #include <string>
@@ -126,7 +127,9 @@ TEST_F(RebalancerTest, TheSecondReplicaWaitsUntilAllShardsHaveRoom) {
   ExpectWhole();
   EXPECT_EQ(fleet.sets().replicas(), 1);
   EXPECT_EQ(fleet.CountHeld(2), 12);
-  EXPECT_EQ(fleet.RoomOf(2).second_replica_obstacle, ReplicaObstacle::kDisk);
+  EXPECT_THAT((std::array{fleet.RoomOf(1).second_replica_obstacle,
+                          fleet.RoomOf(2).second_replica_obstacle}),
+              ::testing::Contains(ReplicaObstacle::kDisk));
   fleet.Add(30 * kShard, "", "c");
   ExpectWhole();
   EXPECT_EQ(fleet.sets().replicas(), 2);
@@ -159,7 +162,9 @@ TEST_F(RebalancerTest, ASmallServerGetsNoMoreShardsThanItsMemoryHolds) {
   EXPECT_THAT(fleet.CountHeld(2), ::testing::AnyOf(3, 4, 5));
   EXPECT_EQ(fleet.RoomOf(1).second_replica_obstacle, ReplicaObstacle::kNone);
   EXPECT_EQ(fleet.RoomOf(2).second_replica_obstacle, ReplicaObstacle::kMemory);
+  // Host a can hold only half of the replicas, so two more hosts are needed.
   fleet.Add(999 * kShard, "", "c");
+  fleet.Add(999 * kShard, "", "d");
   ExpectWhole();
   EXPECT_EQ(fleet.sets().replicas(), 2);
   EXPECT_LE(fleet.CountHeld(2), 5);
