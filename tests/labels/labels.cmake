@@ -34,7 +34,7 @@ area(requests rows/ bad_input cluster common_codec common_ranking
   "server_(allocations|compression|pacing|service|shard|step|table)" common_update
   "fuzz.(compressed|data_service|decode|hints)")
 area(security coordinators python.copied_directory common_etcd
-  "common_blob.*(Auth|Sign|Credential)" fuzz.refusal fuzz.tls)
+  "common_blob.*(Auth|Sign|Credential)" "fuzz.(refusal|socket_table|tls)")
 area(serving python.torch_versions fuzz.registry fuzz.rpc_session
   fuzz.infer_request)
 area(snapshots common_blob "[a-z0-9_.]*snapshot" fuzz.manifest fuzz.s3

@@ -183,6 +183,7 @@ class Eraser {
 
   absl::Status Purge() {
     std::vector<uint32_t> ids;
+    ids.reserve(scope_.tables.size());
     for (const Table& table : scope_.tables) ids.push_back(table.info().id);
     if (ids.empty()) ids.push_back(kNoPurgedTable);
     std::map<uint32_t, UnpurgedServer> unpurged;

@@ -103,6 +103,7 @@ Collector::Ids Collector::FindEarlier(const std::vector<Found>& runs) {
 
 absl::Status Collector::Collect(const Found& run, const Ids& earlier) {
   std::vector<bool> is_new;
+  is_new.reserve(run.header.erasures.size());
   for (const Erasure& erasure : run.header.erasures) {
     is_new.push_back(!earlier.contains(erasure.id) &&
                      !collected_.contains(erasure.id));
