@@ -64,7 +64,7 @@ class ReportedLosses:
         kept: Tensor | float
         if type(loss) is Tensor and loss.numel() == 1:
             kept = loss.item() if loss.is_cpu else loss.detach()
-        elif isinstance(loss, int | float):
+        elif loss is not None and isinstance(loss, int | float):
             kept = loss
         else:
             return

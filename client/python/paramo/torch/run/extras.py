@@ -146,8 +146,8 @@ class Extras:
         groups = self._optimizer.param_groups
         if self._scheduler is not None or "initial_lr" in groups[0]:
             return False
-        rates = extras.rates_of(groups[: len(self._first_rates)])
-        self._has_own_rates |= rates != self._first_rates
+        for group, first in zip(groups, self._first_rates, strict=False):
+            self._has_own_rates |= float(group.get("lr") or 0) != first
         return self._has_own_rates
 
     def _takes_rates(self, saved: dict[str, Any]) -> bool:
