@@ -77,7 +77,7 @@ struct ErasedRows::Snapshot {
   std::string DescribeLackingOrigin() const {
     return absl::StrCat("the snapshot was copied or moved from ",
                         Printable(manifest.store_url()),
-                        ", which got its later erasures and cannot be read");
+                        ", which cannot be read and may have later erasures");
   }
 
   BlobStore& store;
@@ -88,6 +88,7 @@ struct ErasedRows::Snapshot {
   std::vector<erasure::StoreRuns> places;  // of `store`, and of `origin`
   FinalNames final_names;
   bool accepts_gaps = false;
+  bool requires_origin = false;
 };
 
 ErasedRows::ErasedRows(Cluster& cluster, BlobStore& store,
@@ -107,6 +108,8 @@ ErasedRows::ErasedRows(Cluster& cluster)
     : cluster_(&cluster), cluster_runs_(std::in_place, cluster) {}
 
 ErasedRows::~ErasedRows() = default;
+
+void ErasedRows::RequireOrigin() { snapshot_->requires_origin = true; }
 
 std::vector<TableAliases> ErasedRows::ListAliases(
     const v1::Manifest& loaded) const {
@@ -250,7 +253,8 @@ std::string ErasedRows::FindGap(const erasure::Collector& collector,
     return absl::StrCat("files of ", snapshot_->store.UrlOf("erased/" + log),
                         " are missing");
   }
-  return snapshot_->lacks_origin() && collector.has_runs()
+  const bool needs_origin = snapshot_->requires_origin || collector.has_runs();
+  return needs_origin && snapshot_->lacks_origin()
              ? snapshot_->DescribeLackingOrigin()
              : "";
 }
@@ -272,7 +276,7 @@ absl::Status ErasedRows::JudgeGap(const std::string& table,
                                          "allow_erased_keys=True, or ",
                    "create the empty file ",
                    snapshot_->store.UrlOf(erasure::kAcceptedGapsKey),
-                   "; then repeat your erasures"));
+                   "; then repeat your erasures, if there were any"));
 }
 
 }  // namespace paramo::client

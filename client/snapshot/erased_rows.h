@@ -49,6 +49,10 @@ class ErasedRows {
   explicit ErasedRows(Cluster& cluster);
   ~ErasedRows();
 
+  // Makes it a gap that a copied snapshot's origin cannot be read, even if the
+  // copy shows no sign of an erasure.
+  void RequireOrigin();
+
   // `loaded` is a part of the stored manifest, possibly with other names.
   std::vector<TableAliases> ListAliases(const v1::Manifest& loaded) const;
 

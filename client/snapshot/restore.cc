@@ -172,6 +172,7 @@ absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
   PARAMO_ASSIGN_OR_RETURN(const Date now, FetchClusterDate(cluster));
   ErasedRows erased(cluster, *store, manifest, final_names,
                     options.load.allow_erased_keys);
+  if (!options.keep_rows) erased.RequireOrigin();
   StagedLoad load(cluster, *store, options, erased, now.time);
   PARAMO_RETURN_IF_ERROR(load.Start());
   if (options.load.part > 0) {
@@ -242,6 +243,7 @@ absl::StatusOr<RestorePlan> DryRun(Cluster& cluster, const std::string& name,
                           SnapshotRepository(*store).Load(name));
   ErasedRows erased(cluster, *store, manifest, {},
                     options.load.allow_erased_keys);
+  if (!options.keep_rows) erased.RequireOrigin();
   PARAMO_ASSIGN_OR_RETURN(const RestoreSelection selection,
                           SelectForRestore(options, manifest));
   PARAMO_ASSIGN_OR_RETURN(

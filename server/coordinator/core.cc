@@ -123,6 +123,7 @@ absl::Status Core::MakeCluster() {
   cluster_->set_shard_count(shards);
   cluster_->set_has_counters(true);
   changes_.Put(kClusterKey, cluster_->SerializeAsString());
+  snapshot_outcomes_.EditWrittenStores([](auto& list) { list.Clear(); });
   LogInfo("made cluster %016x with %d shards", cluster_->cluster_id(), shards);
   const std::string unsuitable =
       health::DescribeShardCount(shards, options_.servers_expected);

@@ -10,9 +10,6 @@ namespace paramo {
 namespace {
 
 constexpr int kWrittenStoresMax = 512;  // about 50 kB
-// What release 0.11.0 remembered.
-constexpr int kOldSnapshotsMax = 10;
-constexpr int kOldVersionStoresMax = 64;
 
 auto FindWrittenStore(const std::string& url, v1::WrittenStores& list) {
   const std::string normalized = NormalizeStoreUrl(url).value_or(url);
@@ -42,11 +39,7 @@ v1::WrittenStores& GetWrittenStores(v1::StoredSnapshots& outcomes) {
   for (const auto& snapshot : outcomes.recent()) {
     if (snapshot.error().empty()) NoteWrittenStore(snapshot.url(), {}, list);
   }
-  if (outcomes.version_stores_size() >= kOldVersionStoresMax ||
-      (outcomes.recent_size() >= kOldSnapshotsMax &&
-       outcomes.newest_committed() != 0)) {
-    NoteUnlistedStores(list);
-  }
+  NoteUnlistedStores(list);
   return list;
 }
 

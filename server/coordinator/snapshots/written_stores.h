@@ -12,8 +12,8 @@ class StoredSnapshots;
 class WrittenStores;
 }  // namespace v1
 
-// Returns the list. If `outcomes` has none, it starts one with the stores that
-// release 0.11.0 remembered.
+// Returns the list. A cluster that release 0.11.0 made has none, and starts an
+// incomplete one with the stores that it remembers.
 v1::WrittenStores& GetWrittenStores(v1::StoredSnapshots& outcomes);
 
 // Notes that tables with these erasure logs are about to be written to `url`.

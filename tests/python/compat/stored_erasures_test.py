@@ -35,7 +35,8 @@ def test_an_erased_key_stays_out_of_earlier_states(
             )
             assert contents(client.table("probe.rows")) == rows
             # Only the model's stored former name leads to the snapshot's table.
-            erasures.erase(nodes, 0, f"--forget-store={RECORDED_IN}")
+            forget = f"--forget-store={RECORDED_IN}"
+            erasures.erase(nodes, 0, forget, "--no-other-stores")
             del rows[0]
             client.restore("whole", tmp_path / "snapshots")
             assert contents(client.table("before.rows")) == rows
@@ -54,9 +55,10 @@ def test_the_first_erasure_moves_the_record_of_0_11_0_to_logs(
             train(client.table("after.rows"), [erasures.ERASED])
             client.snapshot("retrained", tmp_path / "later")
             # The cluster does not know the archive's stores at their new path.
-            client.erase(
-                "after.rows", [], stores=snapshots, forget_stores=RECORDED_IN
-            )
+            stores = {"stores": snapshots, "forget_stores": RECORDED_IN}
+            with pytest.raises(paramo.Aborted, match="lost track"):
+                client.erase("after.rows", [], **stores)
+            client.erase("after.rows", [], no_other_stores=True, **stores)
         nodes.kill()
         nodes.start()
         # A request with `all_tables`; the response has old entries and logs.

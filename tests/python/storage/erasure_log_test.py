@@ -238,11 +238,11 @@ def test_a_copy_without_its_origin_needs_consent(
 
     shutil.rmtree(origin)
     assert restored(client, "s", early) == KEYS - {1, 2}
-    (warning,) = other.plan_restore("s", early).warnings[:1]
-    assert "if keys were erased since" in warning
-    assert "may be incomplete" in other.plan_restore("s", late).refusal
-    with pytest.raises(paramo.FailedPrecondition, match="allow_erased_keys"):
-        restored(other, "s", late)
+    for copy in early, late:
+        assert "may be incomplete" in other.plan_restore("s", copy).refusal
+        with pytest.raises(paramo.FailedPrecondition, match="allow_erased_k"):
+            restored(other, "s", copy)
+    assert restored(other, "s", early, allow_erased_keys=True) == KEYS
     assert restored(other, "s", late, allow_erased_keys=True) == KEYS - {1}
 
     client.erase(table.name, [], stores=late, forget_stores=origin)

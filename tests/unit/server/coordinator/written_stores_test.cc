@@ -28,13 +28,10 @@ TEST(WrittenStoresTest, AFullListAdmitsThatItLacksStores) {
 }
 
 TEST(WrittenStoresTest, AnUpgradeAdmitsWhatTheLastReleaseMayHaveForgotten) {
-  for (const int snapshots : {9, 10}) {
-    v1::StoredSnapshots outcomes;
-    outcomes.set_newest_committed(1);
-    for (int i = 0; i < snapshots; ++i) outcomes.add_recent()->set_url("/a");
-    EXPECT_TRUE(ListsUrl(GetWrittenStores(outcomes), "/a"));
-    EXPECT_EQ(ListsUrl(GetWrittenStores(outcomes), ""), snapshots == 10);
-  }
+  v1::StoredSnapshots outcomes;
+  outcomes.add_recent()->set_url("/a");
+  EXPECT_TRUE(ListsUrl(GetWrittenStores(outcomes), "/a"));
+  EXPECT_TRUE(ListsUrl(GetWrittenStores(outcomes), ""));
 }
 
 TEST(WrittenStoresTest, AnOutdatedListDoesNotKnowTheTablesOfItsStores) {
