@@ -186,9 +186,13 @@ class Receipts:
         return keys_on_all_shards(self._table, self._shards)
 
 
+def has_receipts(cluster: Cluster, model: str) -> bool:
+    return any(table["name"] == table_of(model) for table in cluster.tables())
+
+
 def recorded_steps(cluster: Cluster, model: str) -> tuple[int, int]:
     """As `Receipts.steps`, or zeros. A save may lack these steps."""
-    if all(table["name"] != table_of(model) for table in cluster.tables()):
+    if not has_receipts(cluster, model):
         return 0, 0
     return Receipts(cluster, model).steps()
 

@@ -124,15 +124,15 @@ class Saves:
         self._record_leader()
 
     def receipts(self) -> list[Any]:
-        """Returns the parts with which a push counts its step. A scheduler
-        needs that count after a kill, unless a job's clock gives it."""
-        is_needed = self.is_first and "scheduler" in self._extras.objects
-        if not (is_needed and self._model) or Link(self._cluster).member:
+        """Returns the parts with which a push counts its step."""
+        if not (self._model and self._counts_steps()):
             return []
         if self._receipts is None:
             self._receipts = Receipts(self._cluster, self._model.name)
-        step = {STEPS_KEY: (0, self._progress.steps + 1)}
-        return self._receipts.part([], 0, self.note.take() | step)
+        notes = self.note.take()
+        if self.is_first:
+            notes[STEPS_KEY] = 0, self._progress.steps + 1
+        return self._receipts.part([], 0, notes)
 
     def before_step(self) -> None:
         """Saves the extras, which the loop has updated for the last step."""
@@ -154,6 +154,8 @@ class Saves:
                 self._start_extras(is_periodic=False)
             elif self._are_extras_due:
                 self._start_extras(is_periodic=True)
+            if self._counts_steps():
+                self.note.count(steps + 1)
 
     def miss_step(self) -> None:
         """Counts a step that the peers have taken without this worker."""
@@ -211,6 +213,12 @@ class Saves:
                 self._model.store.write({self._extras_record: data}, run=run)
             self._are_extras_due = False
 
+    def _counts_steps(self) -> bool:
+        """After a kill, a scheduler needs the count of its optimizer's steps,
+        unless a job's clock gives that."""
+        has_scheduler = "scheduler" in self._extras.objects
+        return has_scheduler and not Link(self._cluster).member
+
     def _report_lag(self) -> None:
         """Says once that the weights may have steps that the count lacks."""
         self._may_lag = False
@@ -250,6 +258,11 @@ class Saves:
             last, torn = recorded_steps(self._cluster, model.name)
         saved = run.get("step", 0)
         recorded = last if self.is_first else 0
+        data = self._read_extras()
+        if self._counts_steps() and (own := self.note.read_count(model.name)):
+            last = recorded = max(recorded, own)
+            if data and not self.is_first:  # it may step less often
+                saved = decode(data)["steps"]
         if member and last and since > 0:
             idle = idle_note.read(self._cluster, model.name, member)
             if idle and idle.rounds_since < since:
@@ -265,7 +278,6 @@ class Saves:
             heartbeat = RunHeartbeat(model.store, plan.facts.label)
             if heartbeat.has_lone_worker():
                 self._may_lag = self._pipeline.dense.updates() != steps
-        data = self._read_extras()
         if data and plan.renews:
             self._extras.load_all_but_schedule(data)
         elif (data or self._extras.objects) and not plan.renews:
@@ -347,12 +359,13 @@ class Saves:
         clock = member.job.step if member else 0
         # These rounds may be open. Without dense layers, no pull ends a step.
         ahead = self._pipeline.steps.lead + (not self._pipeline.dense.remotes)
+        has_run_count = self.is_first or member is not None
 
         def check(run: Mapping[str, Any]) -> None:
             # The save could get into the version of an earlier step.
             if 0 < clock - run.get("published", clock) <= ahead:
                 raise Premature
-            if run.get("step", 0) + yields > steps:
+            if has_run_count and run.get("step", 0) + yields > steps:
                 raise Superseded
 
         return check

@@ -1,4 +1,5 @@
-"""Lets a step's push say that a scheduler has left its predicted course.
+"""Lets a step's push say that a scheduler has left its predicted course, and
+how many steps its optimizer has taken.
 
 The save that says the same is written in the background. A peer that has sat
 out the step, or a restarted worker, may read the extras before that.
@@ -12,14 +13,14 @@ import numpy as np
 
 from paramo.cluster import Cluster
 from paramo.torch.data.pushes import Notes
-from paramo.torch.data.receipts import STEPS_KEY, Receipts
+from paramo.torch.data.receipts import STEPS_KEY, Receipts, has_receipts
 from paramo.torch.run.extras import Course
 
-_KEYS = 1 << 20  # below `STEPS_KEY`, and far above the keys of ranks
+_KEYS = 1 << 20  # for each row; below `STEPS_KEY`, and far above the keys of ranks
 
 
 class ScheduleNote:
-    """One row of the receipts, for the extras in the record of this name."""
+    """Two rows of the receipts, for the extras in the record of this name."""
 
     def __init__(self, cluster: Cluster, record: str) -> None:
         self._cluster = cluster
@@ -32,11 +33,22 @@ class ScheduleNote:
             value = 2 * course.epoch + course.rate
             self._unsent[self._key] = course.steps + 1, value
 
+    def count(self, steps: int) -> None:
+        self._unsent[self._key - _KEYS] = 0, steps
+
     def take(self) -> Notes:
-        """Returns the row for the next push, once."""
+        """Returns the rows for the next push, once."""
         notes = self._unsent
         self._unsent = {}
         return notes
+
+    def read_count(self, model: str) -> int:
+        """Returns the last count that a push has had, or 0."""
+        if not has_receipts(self._cluster, model):
+            return 0
+        keys = np.array([self._key - _KEYS], np.uint64)
+        _, counts = Receipts(self._cluster, model).read(keys, in_job=False)
+        return int(counts[0])
 
     def read(self, model: str) -> Course | None:
         """The model must have receipts."""
