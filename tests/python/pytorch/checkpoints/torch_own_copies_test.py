@@ -141,6 +141,28 @@ def test_a_nested_state_is_not_saved_as_a_mixture(cluster, name):
         torch.save([parts["table"], model.state_dict()], io.BytesIO())
 
 
+@placed
+def test_parts_that_were_kept_apart_are_not_loaded_as_a_mixture(
+    cluster, name, dense
+):
+    model, plain = build()
+    run = remote.distribute(model, plain, cluster, name=name, dense=dense)
+    with run:
+        train(model, run, IDS)
+        parts = [{k: x.detach()} for k, x in model.state_dict().items()]
+        arrays = {k: x.numpy() for k, x in model.state_dict().items()}
+        trained = train(model, run, IDS)
+        joined = {k: x for part in parts for k, x in part.items()}
+        tensors = {k: torch.from_numpy(x) for k, x in arrays.items()}
+        for state in joined, tensors:
+            with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
+                model.load_state_dict(state)
+        for state in joined, tensors, arrays:
+            with pytest.raises(paramo.InvalidArgument, match="deepcopy"):
+                torch.save(state, io.BytesIO())
+        torch.testing.assert_close(model(IDS).detach(), trained)
+
+
 def test_a_state_of_parameters_is_not_saved_as_a_mixture(cluster, name):
     model, plain = build()
     with remote.distribute(model, plain, cluster, name=name) as optimizer:
@@ -273,6 +295,51 @@ def test_a_closed_module_is_refused_once_a_later_run_has_trained(
             torch.testing.assert_close(old(IDS).detach(), second)
             third = train(old, optimizer, IDS)
         torch.testing.assert_close(old(IDS).detach(), third)
+
+
+@placed
+@pytest.mark.filterwarnings("ignore:.*moments")
+def test_an_interrupted_module_is_refused_once_a_later_run_has_trained(
+    cluster, name, dense
+):
+    options = {"name": name, "dense": dense, "existing": "resume"}
+    modules = []
+    for label in "first", "second", "third":
+        model, plain = build(kind=torch.optim.SGD)
+        run = remote.distribute(model, plain, cluster, run=label, **options)
+        if label == "first":
+            with run:
+                train(model, run, IDS)
+            continue
+        with pytest.raises(KeyboardInterrupt), run:
+            trained = train(model, run, IDS)
+            run.checkpoint()
+            raise KeyboardInterrupt
+        torch.testing.assert_close(model(IDS).detach(), trained)
+        modules.append(model)
+        options["abandon"] = True
+    with pytest.raises(paramo.FailedPrecondition, match="a later run"):
+        modules[0](IDS)
+
+
+def test_a_model_that_another_connection_trains_refuses_to_predict(
+    address, cluster, name
+):
+    options = {"name": name, "existing": "resume"}
+    model, plain = build()
+    with remote.distribute(model, plain, cluster, **options) as run:
+        train(model, run, IDS)
+    idle, plain = build()
+    with (
+        remote.distribute(idle, plain, cluster, **options),
+        paramo.connect(address) as other,
+    ):
+        with remote.distribute(*(own := build()), other, **options) as run:
+            trained = train(own[0], run, IDS)
+        for _ in range(2):
+            with pytest.raises(paramo.FailedPrecondition, match="attach"):
+                idle.eval()(IDS)
+    torch.testing.assert_close(stored(cluster, name), trained)
 
 
 def test_the_state_of_a_replaced_module_names_the_remedy(cluster, name):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import secrets
 import time
+from collections.abc import Mapping
+from typing import Any
 
 from paramo.errors import ParamoError
 from paramo.torch.model.store import ModelStore
@@ -23,6 +25,7 @@ class LaterRuns:
         self._store = store
         self._token = secrets.token_hex(8)
         self._is_marked = False
+        self._found: str | None = None  # the token of the run before
         self._own: set[str | None] = set()  # empty if the end is unknown
         self._exist = False
         self._trusted_until = 0.0
@@ -34,6 +37,13 @@ class LaterRuns:
             self._is_marked = True
             for rows in all_rows():
                 rows.role.note_other_run()
+
+    def note_start(self, run: Mapping[str, Any]) -> None:
+        self._found = run.get(_TRAINER)
+
+    def note_abrupt_end(self) -> None:
+        """Asks no cluster, and so suits only a run without peers."""
+        self._own = {None, self._token, self._found}
 
     def note_end(self) -> None:
         """A missing token shows nothing, because a rename takes it along."""

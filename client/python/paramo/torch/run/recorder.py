@@ -135,6 +135,8 @@ class RunRecorder:
         if plan.keeps and self._is_first:
             continues = plan.facts.occasion in _CONTINUING
             self._losses.resume(run := self._store.run(), continues)
+            if model := self._state.model:
+                model.later_runs.note_start(run)
             is_untold = self._state.policy.saves_together and not self.label
             if is_untold and continues != run.get(_IS_RESTART, False):
                 self._store.write(run={_IS_RESTART: continues})
@@ -251,11 +253,19 @@ class RunRecorder:
         self._state.decision.close()
         self._heartbeat.stop(has_ended and not self._state.cluster.closed)
 
-    def note_end(self) -> None:
-        """Follows `leave`, if the program may go on using the module."""
+    def note_end(self, is_abrupt: bool, is_alone: bool) -> None:
+        """Follows `leave`, because the program may go on using the module.
+
+        Args:
+            is_abrupt: the cluster may not answer.
+        """
         model = self._state.model
-        if model and model.parts.tables and not self._state.cluster.closed:
+        if not (model and model.parts.tables) or self._state.cluster.closed:
+            return
+        if not is_abrupt:
             model.later_runs.note_end()
+        elif is_alone:
+            model.later_runs.note_abrupt_end()
 
     def _is_restart(self) -> bool:
         """Call it before the first step. In a group, only the leader of the

@@ -472,8 +472,8 @@ class Run(Generic[P]):
             if self._is_started and self.recorder:
                 is_alone = error is None or self.placement.team.size == 1
                 self.recorder.leave(is_alone and not isinstance(error, OUTAGES))
-                if not isinstance(error, (*OUTAGES, KeyboardInterrupt)):
-                    self.recorder.note_end()
+                is_abrupt = isinstance(error, (*OUTAGES, KeyboardInterrupt))
+                self.recorder.note_end(is_abrupt, is_alone)
             left = None if ending.ends_job else error or idle
             trace = None if left is None else left.__traceback__
             self.cleanup.__exit__(type(left) if left else None, left, trace)

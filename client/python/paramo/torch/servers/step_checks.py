@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from paramo.errors import FailedPrecondition
 from paramo.internal import Link
 from paramo.torch.messages import DenseTrafficWarning, invalid, warn
 from paramo.torch.registry import registry
@@ -34,7 +35,7 @@ class StepChecks:
         self._dense = dense
         self._model = state.model.module if state.model else None
         self._buffers = BufferChecks(state, dense)
-        self.averaged = self.buffers_checked = self._is_stale = False
+        self.averaged = self.buffers_checked = False
         self.clipped = False
         self._watched: Rows | None = None
         self._sized = 0  # dense parameters at the last check of the traffic
@@ -88,15 +89,14 @@ class StepChecks:
         self._watched = self._watched or rows  # one check per forward pass
         if (
             rows is self._watched
-            and not self._is_stale
             and Link(self._cluster).member is None
             and self._dense.moved()
         ):
-            self._is_stale = True
-            warn(
-                f"another process trains {self._name!r}, so this model mixes "
-                "current rows with old dense layers; to serve it, call "
-                "paramo.torch.attach and refresh()"
+            raise FailedPrecondition(
+                f"another process trains {self._name!r}, so this model would "
+                "mix current rows with old dense layers",
+                action="predict with PyTorch",
+                hint="call paramo.torch.attach instead of distribute",
             )
 
     def _has_changed_gradients(self, tables: TableSet) -> bool:

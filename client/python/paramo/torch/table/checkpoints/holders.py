@@ -11,6 +11,7 @@ import gc
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
+import numpy as np
 from torch import Tensor, nn
 
 from paramo.instances import instances_of
@@ -29,6 +30,14 @@ def memory_of(value: Any) -> Any:
         with contextlib.suppress(RuntimeError):  # sparse, or within `vmap`
             return value.untyped_storage()
     return None
+
+
+def address_of(value: Any) -> int:
+    """Returns where the memory of a tensor or an array starts, or else 0."""
+    if type(value) is np.ndarray:
+        return int(value.ctypes.data)
+    storage = memory_of(value)
+    return 0 if storage is None else int(storage.data_ptr())
 
 
 def tensors_beside(

@@ -4,13 +4,14 @@ The dense entries of a state dict share memory with the parameters. Programs
 rely on that when they save one dict repeatedly, or only load into it. Once the
 table changes, such a dict has new dense values and old rows. The rule is that
 old rows refuse every use if they are in one container with the memory of a
-parameter that trains.
+parameter that trains. A load or `torch.save` also refuses such a container that
+was put together later, or that has NumPy arrays.
 """
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 from torch import Tensor, nn
@@ -20,7 +21,11 @@ from paramo.errors import InvalidArgument
 from paramo.torch import private
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table.checkpoints import unsaved
-from paramo.torch.table.checkpoints.holders import memory_of, tensors_beside
+from paramo.torch.table.checkpoints.holders import (
+    address_of,
+    memory_of,
+    tensors_beside,
+)
 from paramo.torch.tensor import sharded
 
 _GET_AGAIN = (
@@ -31,6 +36,7 @@ _GET_AGAIN = (
 _copies: Any = WeakIdKeyDictionary()
 # The storages of the rows that were copied since their table last changed.
 _fresh = weakref.WeakKeyDictionary[Any, "weakref.ref[SavedRows]"]()
+_old = weakref.WeakKeyDictionary[Any, "weakref.ref[SavedRows]"]()  # the others
 
 
 class Owner(Protocol):
@@ -92,6 +98,7 @@ class SavedRows:
         """Returns whether this value of a state dict is a copy of rows."""
         if copy := _find_copy(entry):
             copy.owner._expects_load = True
+            copy.owner.note_memory(entry)
         for tensor in filter(is_stale, private.tree_leaves(entry)):
             tensor.__class__, owner = vars(tensor).pop("was")
             owner.note_memory(tensor)
@@ -116,6 +123,7 @@ class SavedRows:
         memory the earlier state dicts share."""
         if (storage := memory_of(rows)) is not None:
             _fresh[storage] = weakref.ref(self)
+            _old.pop(storage, None)
             self._may_be_fresh = True
 
     def note_copy(self, entries: Iterable[Any]) -> None:
@@ -174,6 +182,7 @@ class SavedRows:
         if not storages or (model := self._model()) is None:
             return
         owners = {x: _fresh.pop(x)() or self for x in storages}
+        _old.update({x: weakref.ref(owner) for x, owner in owners.items()})
         if not (dense := self._dense_memory()):
             return
         own = set(map(id, model.parameters()))
@@ -220,10 +229,21 @@ def check_usable(entries: Collection[Any]) -> None:
         if issubclass(type(entry), Tensor | unsaved.Unsaved):
             unsaved.check_saved(entry)
             copies.add(_find_copy(entry))
+    addresses = set(map(address_of, entries)) - {0}
+    owners = _owners_at(addresses, _old) - _owners_at(addresses, _fresh)
     for owner in {x.owner for x in copies if x}:
-        is_old = _Copy(owner, owner._steps) not in copies
-        if is_old and owner._dense_memory() & set(map(memory_of, entries)):
+        if not (_Copy(owner, owner._steps) in copies or owner._expects_load):
+            owners.add(owner)
+    for owner in owners:
+        if any(x.data_ptr() in addresses for x in owner._dense_memory()):
             raise owner.refusal()
+
+
+def _owners_at(
+    addresses: set[int], storages: Mapping[Any, weakref.ref[SavedRows]]
+) -> set[SavedRows]:
+    refs = (r for x, r in list(storages.items()) if x.data_ptr() in addresses)
+    return {owner for ref in refs if (owner := ref())}
 
 
 def _storages_of(owners: list[SavedRows]) -> set[Any]:

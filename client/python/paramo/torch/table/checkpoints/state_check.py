@@ -9,6 +9,7 @@ from typing import Any
 from torch import Tensor, nn
 
 from paramo.torch import private
+from paramo.torch.table.checkpoints.saved_rows import check_usable
 from paramo.torch.table.weight import TableWeight
 
 
@@ -22,6 +23,7 @@ def check_state(model: nn.Module, state: Any, strict: bool) -> bool:
     """
     if not isinstance(state, Mapping):
         return False
+    check_usable(state.values())
     left = dict(state)
     missing = list[str]()
     errors = list[str]()
