@@ -273,6 +273,13 @@ std::string WithUndoneCheckpoints(const std::string& present,
   return Dump(record);
 }
 
+bool MayLackSteps(const std::string& run, bool has_job) {
+  const Json json = ParseObject(run);
+  if (Member(json, "mixed").is_string()) return true;
+  return !has_job && Member(json, "phase") == "unfinished" &&
+         Member(json, "left_at") != Member(json, "step");
+}
+
 bool HasUnsavedLoad(const std::string& run) {
   const Json json = ParseObject(run);
   return Member(json, "unsaved_load") == true;

@@ -16,9 +16,6 @@
 namespace paramo::model {
 namespace {
 
-constexpr char kToForcePublish[] =
-    "; to publish it anyway, add --force, or force=True in Python";
-
 absl::Status CheckHasNoVersions(const std::string& model,
                                 const versions::Registry& registry) {
   PARAMO_ASSIGN_OR_RETURN(const auto list, registry.FetchRecent());

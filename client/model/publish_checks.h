@@ -10,6 +10,9 @@
 
 namespace paramo::model {
 
+inline constexpr char kToForcePublish[] =
+    "; to publish it anyway, add --force, or force=True in Python";
+
 // Errors: FAILED_PRECONDITION  the model's last run has failed; or the model
 //                              began anew although it was to resume, was never
 //                              published, and `registry` has versions

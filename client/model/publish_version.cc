@@ -371,12 +371,34 @@ class PublishAttempt {
           " have loaded other rows since they saved the dense layers; call "
           "optimizer.publish() or optimizer.checkpoint() after the load"));
     }
-    const uint64_t ahead = RoundsSinceSave(snapshot, saved);
-    if (ahead == 0) return absl::OkStatus();
-    PARAMO_RETURN_IF_ERROR(CheckPaused(snapshot, JobName(model.name)));
-    warnings_.push_back(absl::StrCat(
-        "the workers stopped without saving, so the tables are up to ", ahead,
-        " step(s) ahead of the dense layers"));
+    return CheckOneStep(snapshot, saved);
+  }
+
+  absl::Status CheckOneStep(const v1::Manifest& snapshot,
+                            const SavedModel& saved) {
+    const ModelInfo& model = saved.model.info;
+    const auto is_table = [](const ModelEntry& entry) {
+      return entry.spec.has_value() && entry.spec->shape.empty();
+    };
+    if (std::ranges::none_of(model.entries, is_table)) return absl::OkStatus();
+    const std::string job = JobName(model.name);
+    const bool has_job =
+        std::ranges::contains(snapshot.jobs(), job, &v1::ManifestJob::name);
+    if (RoundsSinceSave(snapshot, saved) == 0 &&
+        !MayLackSteps(ValueOfRecord(saved, "run"), has_job)) {
+      return absl::OkStatus();
+    }
+    PARAMO_RETURN_IF_ERROR(CheckPaused(snapshot, job));
+    const std::string problem =
+        absl::StrCat("the workers of model ", Printable(model.name),
+                     " stopped without saving, so its tables may be ahead of "
+                     "its dense layers, which are of step ",
+                     model.step.value_or(0));
+    if (!options_.force) {
+      return absl::FailedPreconditionError(
+          absl::StrCat(problem, ". Restart the run first", kToForcePublish));
+    }
+    warnings_.push_back(problem);
     return absl::OkStatus();
   }
 

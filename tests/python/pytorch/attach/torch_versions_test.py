@@ -191,8 +191,13 @@ def test_unsaved_state_is_reported(client, address, name, tmp_path):
         with pytest.raises(paramo.FailedPrecondition, match="checkpoint_steps"):
             client.models.publish(leave_unsaved("replicate", 1)[0], tmp_path)
         assert not list(tmp_path.rglob("*.manifest"))
-        with pytest.warns(UserWarning, match=r"2 step\(s\) ahead of the dense"):
-            client.models.publish(leave_unsaved("hybrid", 2)[0], tmp_path)
+        killed = leave_unsaved("hybrid", 2)[0]
+        client.models.copy(killed, copied := f"{name}-copy")
+        for own in killed, copied:
+            with pytest.raises(paramo.FailedPrecondition, match="be ahead of"):
+                client.models.publish(own, tmp_path)
+        with pytest.warns(UserWarning, match="which are of step 0"):
+            client.models.publish(killed, tmp_path, force=True)
         own, optimizer = leave_unsaved("servers", 3)
         with optimizer, pytest.warns(UserWarning, match="step 3, but the buf"):
             client.models.publish(own, tmp_path)

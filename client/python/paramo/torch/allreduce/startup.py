@@ -205,7 +205,7 @@ class Startup(StartPlacement):
         steps = saved.steps
         if plan.facts.survey.phase is Phase.CONTINUED:
             return steps
-        if not now and (self._model.is_copy or run.get("left_at") == steps):
+        if not now and run.get("left_at") == steps:
             return steps
         return steps + now - saved.clock if now >= max(saved.clock, 1) else None
 
