@@ -119,6 +119,12 @@ uint32_t FetchJobWorkers(const Handle& handle, const std::string& name) {
   return ValueOrRaise(std::move(report)).spec.workers;
 }
 
+bool IsJobWaiting(const Handle& handle, const std::string& name) {
+  Result<JobReport> report = AwaitBlocking(
+      [use = handle->Open(), name] { return Job::Find(**use, name); });
+  return ValueOrRaise(std::move(report)).phase == JobPhase::kWaiting;
+}
+
 void SetData(JobHandle& handle, uint64_t examples, uint32_t batch,
              uint32_t epochs) {
   RaiseUnlessOk(Ask(
@@ -261,6 +267,9 @@ void BindJob(py::module_& module) {
                        py::is_method(module.attr("Cluster")));
   module.attr("Cluster").attr("job_workers") =
       py::cpp_function(&FetchJobWorkers, py::name("job_workers"),
+                       py::is_method(module.attr("Cluster")));
+  module.attr("Cluster").attr("is_job_waiting") =
+      py::cpp_function(&IsJobWaiting, py::name("is_job_waiting"),
                        py::is_method(module.attr("Cluster")));
   module.attr("Cluster").attr("list_worker") =
       py::cpp_function(&ListWorker, py::name("list_worker"),

@@ -396,11 +396,15 @@ class Membership:
         """Starts a job that lacks `count` workers, by joining in their place.
 
         A job starts once all its ranks have joined, even if some leave at once.
+        A join of a running job would advance its clock without a step.
         """
+        native = self.job._cluster._core
         with contextlib.ExitStack() as stack:
             for _ in range(count):
+                if not native.is_job_waiting(self.job.name):
+                    return
                 with contextlib.suppress(FailedPrecondition):  # a worker came
-                    stand_in = self.job._cluster._core.join(self.job._spec)
+                    stand_in = native.join(self.job._spec)
                     stack.callback(stand_in.leave, "")
 
     def sessions(self, fetch: bool) -> tuple[int, list[Session]]:
