@@ -66,6 +66,33 @@ def test_a_restart_keeps_a_rate_that_the_loop_has_set(cluster, name, dense):
     torch.testing.assert_close(found, expected())
 
 
+def test_a_scheduler_makes_up_the_steps_of_a_run_without_a_label(
+    cluster, name, monkeypatch
+):
+    def attempt(restarts, fails_at=None, is_passed=False):
+        monkeypatch.setenv("SLURM_RESTART_COUNT", str(restarts))
+        monkeypatch.setattr(attempts, "_has_closed", {})
+        model, plain = build()
+        scheduler = torch.optim.lr_scheduler.ExponentialLR(plain, 0.5)
+        own = {"scheduler": scheduler, "existing": "adapt"} if is_passed else {}
+        with remote.distribute(model, plain, cluster, name=name, **own) as run:
+            while is_passed and scheduler.last_epoch < run.steps:
+                scheduler.step()
+            while run.steps < 4:
+                step(model, run)
+                scheduler.step()
+                if run.steps == fails_at:
+                    raise ZeroDivisionError
+        return scheduler.get_last_lr()
+
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    with pytest.raises(ZeroDivisionError):
+        attempt(0, fails_at=2)
+    with pytest.raises(paramo.InvalidArgument, match="to optimizer.steps if"):
+        attempt(1)
+    assert attempt(2, is_passed=True) == pytest.approx([0.1 * 0.5**4])
+
+
 @placed
 def test_a_restart_refuses_a_scheduler_that_was_not_saved(cluster, name, dense):
     def attempt(fails_at=None, is_passed=False, adapts=False):
@@ -150,6 +177,97 @@ def test_the_notice_of_a_hybrid_with_later_tables_says_so(
     notice = capsys.readouterr().err
     assert "only the dense layers are at step 0" in notice
     assert "position at step" not in notice
+
+
+@pytest.mark.parametrize("is_copied", [False, True])
+def test_a_killed_hybrid_stays_refused(cluster, name, tmp_path, is_copied):
+    def start(name):
+        model, plain = build()
+        options = {"name": name, "run": "a", "dense": "allreduce"}
+        return model, remote.distribute(model, plain, cluster, **options)
+
+    step(*(killed := start(name)))
+    die(killed[1])
+    if is_copied:
+        cluster.models.copy(name, name := f"{name}-copy")
+    for _ in range(2):
+        model, run = start(name)
+        with pytest.raises(paramo.FailedPrecondition, match="keep_tables"), run:
+            step(model, run)
+        with pytest.raises(paramo.FailedPrecondition, match="be ahead of"):
+            cluster.models.publish(name, tmp_path)
+
+
+def test_a_refused_start_leaves_a_stopped_hybrid_whole(address, name):
+    def attempt(**options):
+        def work(cluster, _):
+            model, plain = build()
+            own = {"name": name, "workers": 2, "dense": "allreduce"} | options
+            with (
+                pytest.raises((ZeroDivisionError, paramo.ParamoError)) as end,
+                remote.distribute(model, plain, cluster, **own) as run,
+            ):
+                step(model, run)
+                run.checkpoint()
+                raise ZeroDivisionError
+            return end.type
+
+        return in_threads(address, 2, work)
+
+    assert attempt() == [ZeroDivisionError] * 2
+    assert attempt() == [paramo.FailedPrecondition] * 2
+    assert attempt(existing="resume") == [ZeroDivisionError] * 2
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
+def test_the_last_days_checkpoint_starts_a_restarted_day_at_epoch_0(
+    cluster, name, dense
+):
+    checkpoint = []
+
+    def day(label, fails_at=None):
+        model, plain = build()
+        options = {"name": name, "run": label, "dense": dense}
+        run = remote.distribute(
+            model, plain, cluster, existing="resume", **options
+        )
+        with contextlib.suppress(ZeroDivisionError), run:
+            if checkpoint:
+                model.load_state_dict(checkpoint[0])
+                run.load_state_dict(checkpoint[1])
+            assert (run.epoch, run.position()["epoch"]) == (0, 0)
+            found = train(model, run, lambda: None, fails_at)
+            states = model.state_dict(), run.state_dict()
+            checkpoint[:] = copy.deepcopy(states)
+            return found
+
+    day("monday")
+    day("tuesday", fails_at=9)
+    model, plain = build()
+    for _ in range(12):
+        step(model, plain)
+    torch.testing.assert_close(day("tuesday"), model(IDS).detach())
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_an_optimizer_from_before_a_reset_names_the_remedy(
+    cluster, name, dense, is_closed
+):
+    def start(label):
+        model, plain = build()
+        options = {"name": name, "dense": dense, "existing": "reset"}
+        run = remote.distribute(model, plain, cluster, run=label, **options)
+        train(model, run, lambda: None)
+        return run
+
+    old = start("a")
+    if is_closed:
+        old.close()
+    with start("b"):
+        for use in old.state_dict, old.position, lambda: old.batches([0]):
+            with pytest.raises(paramo.FailedPrecondition, match="latest start"):
+                use()
 
 
 @pytest.mark.parametrize("has_layers", [False, True])

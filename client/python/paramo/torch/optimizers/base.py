@@ -129,6 +129,7 @@ class RunOptimizer(torch.optim.Optimizer):
             FailedPrecondition: 20 loops in a row have not advanced the epoch,
                 or no replacement has come within `timeout` seconds.
         """
+        self._paramo_run.check_latest()
         return self._paramo_run.batches.run(loader, accumulate)
 
     def position(self) -> dict[str, Any]:
@@ -137,6 +138,7 @@ class RunOptimizer(torch.optim.Optimizer):
         It has the first incomplete "epoch", and the "examples" of that epoch,
         the "offsets" by partition, or the loaders' "batches" by rank.
         """
+        self._paramo_run.check_latest()
         state = self._paramo_run.state
         found = planner.describe(self._paramo_run.batches.feed.current())
         if state.policy.owns_epoch and (

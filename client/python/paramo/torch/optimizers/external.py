@@ -198,6 +198,7 @@ class ExternalOptimizer(RunOptimizer):
         if callers.accelerate_prepares():
             with hiding_tables(self.optimizer) as dense:
                 return dense.state_dict()
+        self._paramo_run.check_latest()
         return self._paramo_checkpoints.save()
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:

@@ -115,6 +115,8 @@ class LateState(NamedTuple):
         peers_read: workers that do not load the state are taking batches.
         has_read: a worker that loads the state has taken a batch.
         has_stepped: this worker has taken a step.
+        is_of_earlier_run: the state precedes the first step of a labelled run
+            that continues a model. Only PyTorch's format needs this.
     """
 
     model_steps: int
@@ -127,6 +129,7 @@ class LateState(NamedTuple):
     is_in_loop: bool = False
     has_read: bool = False
     has_stepped: bool = False
+    is_of_earlier_run: bool = False
 
 
 class Facts(NamedTuple):

@@ -47,7 +47,11 @@ def load_state(decision: Decision, saved: SavedState) -> None:
 
 
 class PlainState(SavedState):
-    """Reads PyTorch's format, which all placements but "external" save."""
+    """Reads PyTorch's format, which all placements but "external" save.
+
+    Args:
+        first_step: the model's step when a labelled run began, or else 0.
+    """
 
     def __init__(
         self,
@@ -55,7 +59,9 @@ class PlainState(SavedState):
         placement: SavePlacement,
         batches: Batches | None,
         saved: dict[str, Any],
+        first_step: int,
     ) -> None:
+        self._first_step = first_step
         self._state = state
         self._placement = placement
         self._batches = batches
@@ -89,6 +95,7 @@ class PlainState(SavedState):
             epoch=found.epoch,
             data=Ledger.decode(found.data).kind,
             has_read=has_read,
+            is_of_earlier_run=found.steps <= self._first_step > 0,
             peers_read=team.has_joined_late
             or (not team.load_together() and batches.peers_read()),
         )
@@ -107,6 +114,10 @@ class PlainState(SavedState):
 
     def load_position(self, source: Source) -> None:
         assert self._position and self._batches
+        position = self._position
+        if source is not Source.CHECKPOINT:
+            position = position.renewed()
+            position.steps = self._first_step
         if self._state.policy.owns_epoch:
-            self._state.progress.assign(self._position)
-        self._batches.load(self._position.data or Ledger().encode())
+            self._state.progress.assign(position)
+        self._batches.load(position.data or Ledger().encode())

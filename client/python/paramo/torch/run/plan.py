@@ -296,6 +296,8 @@ def _with_loaded_state(plan: StartPlan, state: LateState) -> StartPlan:
         taken = _plan_group_state(plan.facts, state)
     else:
         taken = _plan_servers_state(state)
+    if state.is_of_earlier_run and taken.position is Source.CHECKPOINT:
+        taken = taken._replace(position=_renewed(state.data))
     if isinstance(taken.position, Source):
         plan = replace(plan, position=taken.position, epoch=state.epoch)
     moments = Sources(

@@ -194,6 +194,18 @@ class Run(Generic[P]):
         loops = pushes, self._batches and self._batches.pace
         return any(x and x.is_in_loop for x in loops)
 
+    def check_latest(self) -> None:
+        """Raises FailedPrecondition if a later start has taken the model."""
+        is_ended = not (self.is_open or self.state.cluster.closed)
+        tables = self.pipeline.tables.names if is_ended else ()
+        if self.was_replaced or any(rows.is_replaced() for rows in tables):
+            raise FailedPrecondition(
+                f"this worker has left run {self.state.name!r}, because the "
+                "program has started that run again",
+                action="train with PyTorch",
+                hint="use the optimizer of the latest start",
+            )
+
     def step(self, step: Step) -> Any:
         """Takes a step, and then saves or stops if that is due.
 
@@ -202,13 +214,8 @@ class Run(Generic[P]):
         state = self.state
         policy = self.state.policy
         result = None
-        if self.was_replaced:
-            raise FailedPrecondition(
-                f"this worker has left run {state.name!r}, because the program "
-                "has started that run again",
-                action="train with PyTorch",
-                hint="use the optimizer of the latest start",
-            )
+        if not self.is_open:
+            self.check_latest()
         if step.closure and not policy.repeats_closure:
             step, result = _evaluate(step, step.closure)
         for rows in self.pipeline.tables.names:
@@ -306,6 +313,7 @@ class Run(Generic[P]):
         return self._defers_errors
 
     def state_dict(self) -> dict[str, Any]:
+        self.check_latest()
         policy = self.state.policy
         progress = self.state.progress
         if policy.has_tables:
@@ -329,7 +337,9 @@ class Run(Generic[P]):
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         given_state.complete(saved, self.state.optimizer.param_groups)
         if not self._round_trip.is_completed_by(without_position(saved)):
-            given = PlainState(self.state, self.placement, self._batches, saved)
+            label = self.recorder.label if self.recorder else None
+            parts = self.state, self.placement, self._batches
+            given = PlainState(*parts, saved, label.first_step if label else 0)
             load_state(self.state.decision, given)
             self.share_moments(saved)
 

@@ -71,13 +71,14 @@ class Script:
         is_new = facts.has_new_scheduler and not state.decision.plan.adapts
         repeats = is_new and not any(map(count_of, given))
         if repeats or (not given and self._repeats_schedule()):
+            count = "run_steps" if state.label else "steps"
             raise invalid(
                 f"{state.name!r} restarts at step {state.progress.steps}, but "
                 "its optimizer has a scheduler that would start anew",
                 'pass that scheduler as scheduler=, with existing="adapt", and '
                 "then make up its steps, as in `while scheduler.last_epoch < "
                 "optimizer.epoch: scheduler.step()`, or up to "
-                "optimizer.run_steps if it steps with each batch. Or load a "
+                f"optimizer.{count} if it steps with each batch. Or load a "
                 "checkpoint of the optimizer and the scheduler",
             )
 

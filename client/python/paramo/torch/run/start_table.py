@@ -52,8 +52,7 @@ TRAINED = Refusal(
 _REPLACED = Refusal(
     "run {label!r} did not finish, and run {last_run!r} has since changed "
     "model {name!r}",
-    "the model keeps the training of that run. To train all its data again, "
-    "pass another run=",
+    "that run cannot continue. To train all its data again, pass another run=",
 )
 _UNFINISHED = Refusal(
     "run {last_run!r} of model {name!r} did not finish, and could not continue "

@@ -261,7 +261,7 @@ class Saves:
         data = self._read_extras()
         if self._counts_steps() and (own := self.note.read_count(model.name)):
             last = recorded = max(recorded, own)
-            if data and not self.is_first:  # it may step less often
+            if data and not (self.is_first or plan.renews):  # it may step less
                 saved = decode(data)["steps"]
         if member and last and since > 0:
             idle = idle_note.read(self._cluster, model.name, member)
