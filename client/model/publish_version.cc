@@ -395,8 +395,10 @@ class PublishAttempt {
                      "its dense layers, which are of step ",
                      model.step.value_or(0));
     if (!options_.force) {
-      return absl::FailedPreconditionError(
-          absl::StrCat(problem, ". Restart the run first", kToForcePublish));
+      return absl::FailedPreconditionError(absl::StrCat(
+          problem,
+          ". First finish the run, from a checkpoint or with keep_tables=True",
+          kToForcePublish));
     }
     warnings_.push_back(problem);
     return absl::OkStatus();

@@ -322,26 +322,6 @@ def test_an_interrupted_module_is_refused_once_a_later_run_has_trained(
         modules[0](IDS)
 
 
-def test_a_model_that_another_connection_trains_refuses_to_predict(
-    address, cluster, name
-):
-    options = {"name": name, "existing": "resume"}
-    model, plain = build()
-    with remote.distribute(model, plain, cluster, **options) as run:
-        train(model, run, IDS)
-    idle, plain = build()
-    with (
-        remote.distribute(idle, plain, cluster, **options),
-        paramo.connect(address) as other,
-    ):
-        with remote.distribute(*(own := build()), other, **options) as run:
-            trained = train(own[0], run, IDS)
-        for _ in range(2):
-            with pytest.raises(paramo.FailedPrecondition, match="attach"):
-                idle.eval()(IDS)
-    torch.testing.assert_close(stored(cluster, name), trained)
-
-
 def test_the_state_of_a_replaced_module_names_the_remedy(cluster, name):
     options = {"name": name, "existing": "reset"}
     for model, plain in (runs := [build(), build()]):

@@ -734,7 +734,7 @@ def test_serving_through_distribute_names_attach(start, address, name):
         )
         served(IDS)
         train(model, optimizer)
-        with idle, pytest.warns(remote.DifferenceWarning, match="attach"):
+        with idle, pytest.raises(paramo.FailedPrecondition, match="attach"):
             served(IDS)
 
 

@@ -2,12 +2,14 @@
 
 import contextlib
 import copy
+import itertools
 
 import paramo
 import pytest
 
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
+from paramo.torch.open_runs import Reason  # noqa: E402
 from paramo.torch.run import attempts  # noqa: E402
 from support.replicas import die, in_threads  # noqa: E402
 from torch import nn  # noqa: E402
@@ -15,6 +17,7 @@ from torch import nn  # noqa: E402
 pytestmark = pytest.mark.filterwarnings("ignore:Detected call of")
 IDS = torch.arange(2)
 placed = pytest.mark.parametrize("dense", ["servers", "allreduce"])
+on_workers = pytest.mark.parametrize("dense", ["allreduce", "external"])
 
 
 def build(width=2, kind=torch.optim.SGD):
@@ -196,6 +199,85 @@ def test_a_killed_hybrid_stays_refused(cluster, name, tmp_path, is_copied):
             step(model, run)
         with pytest.raises(paramo.FailedPrecondition, match="be ahead of"):
             cluster.models.publish(name, tmp_path)
+
+
+def kill(run, dense):
+    if dense == "allreduce":
+        die(run)
+    else:
+        run._paramo_run.end(Reason.LEAVE, OSError("killed"))
+
+
+@on_workers
+def test_a_state_from_a_refused_restart_is_refused(cluster, name, dense):
+    def start():
+        model, plain = build()
+        options = {"name": name, "run": "a", "dense": dense}
+        return model, remote.distribute(model, plain, cluster, **options)
+
+    step(*(killed := start()))
+    kill(killed[1], dense)
+    model, run = start()
+    state = copy.deepcopy(model.state_dict())
+    kill(run, dense)
+    model, run = start()
+    with pytest.raises(paramo.FailedPrecondition, match="loaded nothing"), run:
+        model.load_state_dict(state)
+
+
+@on_workers
+def test_a_killed_run_cannot_be_attached(cluster, name, dense):
+    model, plain = build()
+    run = remote.distribute(model, plain, cluster, name=name, dense=dense)
+    step(model, run)
+    if dense == "external":  # a lone hybrid saves for the reader
+        run.checkpoint()
+    with remote.attach(reader := build()[0], name, cluster):
+        torch.testing.assert_close(reader(IDS), model(IDS).detach())
+    step(model, run)
+    kill(run, dense)
+    with pytest.raises(paramo.FailedPrecondition, match="attach a version"):
+        remote.attach(build()[0], name, cluster)
+
+
+@on_workers
+def test_a_closed_optimizer_stores_no_loaded_weights(
+    cluster, name, tmp_path, dense
+):
+    model, plain = build()
+    first = copy.deepcopy(model.state_dict())
+    run = remote.distribute(model, plain, cluster, name=name, dense=dense)
+    with run:
+        step(model, run)
+        trained = model(IDS).detach()
+    model.load_state_dict(first)
+    with pytest.raises(paramo.InvalidArgument, match="models.publish"):
+        run.publish(tmp_path)
+    with pytest.raises(paramo.ParamoError, match="is closed|has left"):
+        run.checkpoint()
+    with remote.attach(reader := build()[0], name, cluster):
+        torch.testing.assert_close(reader(IDS), trained)
+
+
+@on_workers
+def test_a_day_after_an_abandoned_one_trains_all_its_data(cluster, name, dense):
+    def start(label):
+        model, plain = build()
+        options = {"name": name, "run": label, "dense": dense}
+        options |= {"existing": "resume", "abandon": True}
+        return model, remote.distribute(model, plain, cluster, **options)
+
+    model, run = start("monday")
+    for _ in itertools.islice(run.batches(remote.Sampler(2, 1)), 1):
+        step(model, run)
+    states = copy.deepcopy((model.state_dict(), run.state_dict()))
+    kill(run, dense)
+    model, run = start("tuesday")
+    with run:
+        model.load_state_dict(states[0])
+        run.load_state_dict(states[1])
+        train(model, run, lambda: None)
+        assert (run.steps, run.run_steps) == (7, 6)
 
 
 def test_a_refused_start_leaves_a_stopped_hybrid_whole(address, name):

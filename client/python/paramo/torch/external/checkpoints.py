@@ -79,8 +79,6 @@ class Checkpoints:
             "ledger": self._run.batches.feed.current().encode(),
             "extras": sharded_state.gather(objects) if is_template else objects,
         }
-        if self._place.match.is_refused:
-            own["is_mixed"] = True
         text = base64.b64encode(encode(own)).decode()
         saved["param_groups"][0][PLACEMENT] = text
         given_state.to_one_device(saved)

@@ -303,6 +303,11 @@ class External(Placement):
         self.match.check()
 
     def inspect(self, facts: SaveFacts) -> SaveFacts:
+        if not facts.is_open and facts.purpose is Purpose.CHECKPOINT:
+            raise invalid(
+                "the optimizer is closed, so it cannot save",
+                "load or change the weights before close(), which saves them",
+            )
         self.match.check()
         ranks = self._team.ranks
         if not ranks.are_connected:

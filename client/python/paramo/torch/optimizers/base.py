@@ -307,7 +307,7 @@ class RunOptimizer(torch.optim.Optimizer):
                 "only an optimizer with a model can publish",
                 "pass model=, or call distribute",
             )
-        if not (run.is_open or state.policy.saves_together):
+        if not run.is_open:
             raise invalid(
                 "the optimizer is closed, so it cannot publish",
                 "call publish() before close(), or publish the stored model "

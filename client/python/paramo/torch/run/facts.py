@@ -115,8 +115,8 @@ class LateState(NamedTuple):
         peers_read: workers that do not load the state are taking batches.
         has_read: a worker that loads the state has taken a batch.
         has_stepped: this worker has taken a step.
-        is_of_earlier_run: the state precedes the first step of a labelled run
-            that continues a model. Only PyTorch's format needs this.
+        is_of_earlier_run: the state precedes a labelled run that continues a
+            model. Only PyTorch's format needs this.
     """
 
     model_steps: int

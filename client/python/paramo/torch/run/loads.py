@@ -12,6 +12,7 @@ from paramo.torch.run.decision import Decision
 from paramo.torch.run.facts import LateState
 from paramo.torch.run.placement import SavePlacement
 from paramo.torch.run.plan import Source, StatePlan
+from paramo.torch.run.recorder import RunRecorder
 from paramo.torch.run.state import RunState
 from paramo.torch.step import optimizer_state
 from paramo.torch.table.checkpoints.model_load import ModelLoad
@@ -47,11 +48,7 @@ def load_state(decision: Decision, saved: SavedState) -> None:
 
 
 class PlainState(SavedState):
-    """Reads PyTorch's format, which all placements but "external" save.
-
-    Args:
-        first_step: the model's step when a labelled run began, or else 0.
-    """
+    """Reads PyTorch's format, which all placements but "external" save."""
 
     def __init__(
         self,
@@ -59,9 +56,11 @@ class PlainState(SavedState):
         placement: SavePlacement,
         batches: Batches | None,
         saved: dict[str, Any],
-        first_step: int,
+        recorder: RunRecorder | None,
     ) -> None:
-        self._first_step = first_step
+        self._recorder = recorder
+        label = recorder.label if recorder else None
+        self._first_step = label.first_step if label else 0
         self._state = state
         self._placement = placement
         self._batches = batches
@@ -95,7 +94,7 @@ class PlainState(SavedState):
             epoch=found.epoch,
             data=Ledger.decode(found.data).kind,
             has_read=has_read,
-            is_of_earlier_run=found.steps <= self._first_step > 0,
+            is_of_earlier_run=self._is_of_earlier_run(found),
             peers_read=team.has_joined_late
             or (not team.load_together() and batches.peers_read()),
         )
@@ -117,7 +116,19 @@ class PlainState(SavedState):
         position = self._position
         if source is not Source.CHECKPOINT:
             position = position.renewed()
-            position.steps = self._first_step
+            position.steps = max(position.steps, self._first_step)
         if self._state.policy.owns_epoch:
             self._state.progress.assign(position)
+            if source is not Source.CHECKPOINT and self._recorder:
+                is_leader = not self._placement.team.rank
+                self._recorder.move_start(position.steps, is_leader)
         self._batches.load(position.data or Ledger().encode())
+
+    def _is_of_earlier_run(self, found: Position) -> bool:
+        """Only the model's state, which was loaded first, has the label."""
+        facts = self._state.decision.plan.facts
+        saved_by = facts.checkpoint.run if facts.checkpoint else None
+        resumes = facts.label and facts.existing in ("resume", "adapt")
+        if resumes and saved_by not in (None, facts.label):
+            return True
+        return found.steps <= self._first_step > 0

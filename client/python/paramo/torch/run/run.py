@@ -337,9 +337,8 @@ class Run(Generic[P]):
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         given_state.complete(saved, self.state.optimizer.param_groups)
         if not self._round_trip.is_completed_by(without_position(saved)):
-            label = self.recorder.label if self.recorder else None
             parts = self.state, self.placement, self._batches
-            given = PlainState(*parts, saved, label.first_step if label else 0)
+            given = PlainState(*parts, saved, self.recorder)
             load_state(self.state.decision, given)
             self.share_moments(saved)
 

@@ -15,6 +15,7 @@ from paramo.torch.model.publisher import Publishing, left_to_peer
 from paramo.torch.model.statistics import overflowed
 from paramo.torch.registry import registry
 from paramo.torch.run import interrupts
+from paramo.torch.run.facts import Kind
 from paramo.torch.run.label import Label
 from paramo.torch.run.placement import SavePlacement
 from paramo.torch.run.save_facts import Change, Outcome, Purpose, SaveFacts
@@ -72,14 +73,21 @@ class Saver:
             plan = _with_outcome(plan, self.placement.save_last())
         _report(plan)
 
-    def save_for_reader(self) -> None:
-        self.save(Purpose.READER)
+    def save_for_attach(self, name: str) -> None:
+        """A group's save must come from the training thread, and would wait for
+        peers that may themselves be waiting for this worker."""
+        state = self._state
+        is_own = state.name == name and threading.get_ident() == self._thread
+        is_hybrid = state.decision.plan.facts.kind is Kind.HYBRID
+        is_lone = is_own and is_hybrid and self.placement.team.size == 1
+        has_stepped = is_lone and state.pipeline.steps.count
+        self.save(Purpose.SNAPSHOT if has_stepped else Purpose.READER)
 
     def yield_to_next_run(self, is_same_model: bool) -> None:
         """Saves before this thread starts another run. If that run trains the
         same model, no automatic save follows before this run's next step."""
         try:
-            self.save_for_reader()
+            self.save(Purpose.READER)
         except ParamoError as error:  # it must not stop the other run
             say(f"step {self._state.progress.steps} was not saved: {error}")
         if is_same_model:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import weakref
+
 from paramo.errors import FailedPrecondition
 from paramo.torch.messages import warn
 from paramo.torch.run.plan import Source
@@ -25,6 +27,7 @@ class StepMatch:
         self._state = state
         self._keeps_tables = keeps_tables
         self._problem = ""
+        state.pipeline.tables.role.match = weakref.ref(self)
 
     def await_load(self, problem: str) -> None:
         """Notes that the start has resumed no whole state."""

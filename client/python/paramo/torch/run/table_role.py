@@ -92,7 +92,9 @@ class RunRole(Role):
         if self._is_open and (recorder := self._recorder()):
             self._run_steps = recorder.steps
         self.list_start()
+        match = self.match()
         return {
+            **({"is_mixed": True} if match and match.is_refused else {}),
             "cluster": f"{Link(self._cluster).native.id:x}",
             "model": self.model,
             "run": self._label,
@@ -127,6 +129,8 @@ class RunRole(Role):
         start = origin.get("start")
         run = origin["run"]
         steps = origin["steps"]
+        if (match := self.match()) and start != self.starts.start:
+            match.check_state("is_mixed" in origin)
         if self._known and self._known[0] == (start, run, steps):
             return self._known[1]
         state = self._state()

@@ -32,6 +32,7 @@ from paramo.torch.serving.dense import DenseValues
 from paramo.torch.serving.export import DensePart
 from paramo.torch.serving.follower import Connection, Follower, PinningLock
 from paramo.torch.serving.live import LiveSource, restore_locally
+from paramo.torch.serving.killed import refuse_killed
 from paramo.torch.serving.published import PublishedSource
 from paramo.torch.serving.request import Request
 from paramo.torch.serving.source import Source, T, refusal
@@ -400,8 +401,10 @@ def _open_live(
         cluster = restore_locally(name, *snapshot)
     cluster = cluster or default_cluster()
     for saver in registry(cluster).savers:
-        saver.save_for_reader()
+        saver.save_for_attach(name)
     name = _with_default(name, cluster)
+    if snapshot is None:
+        refuse_killed(cluster, name)
     return LiveSource(cluster, name, is_fixed=snapshot is not None)
 
 

@@ -23,6 +23,7 @@ class Role:
         model: the model's name, or "".
         is_detached: the model's run has ended, so the cluster's dense layers
             would not change with a load.
+        match: returns the run's `StepMatch`, if it has one.
     """
 
     is_detached = False
@@ -30,6 +31,7 @@ class Role:
     def __init__(self, cluster: Cluster, model: str = "") -> None:
         self.model = model
         self.sharing = sharing.Sharing(cluster, model)
+        self.match: Callable[[], Any] = lambda: None
 
     @property
     def steps(self) -> int:
