@@ -14,6 +14,7 @@ import paramo.torch as remote
 import torch
 from paramo.torch.run import tracked_set
 from paramo.torch.servers import closing_peers
+from paramo.torch.serving import attached
 from pytorch.fixtures.export_steps import EXPORTS
 from support.waiting import TIMEOUT
 from torch import distributed, nn
@@ -224,10 +225,14 @@ def expected(actions):
 
 
 def stored(address, name):
+    """Also reads a model that is refused because of its unsaved steps."""
     model = Net(9)
-    with paramo.connect(address) as cluster:
-        with remote.attach(model, name, cluster):
-            return model.values()
+    with (
+        paramo.connect(address) as cluster,
+        mock.patch.object(attached, "refuse_killed"),
+        remote.attach(model, name, cluster),
+    ):
+        return model.values()
 
 
 @contextlib.contextmanager

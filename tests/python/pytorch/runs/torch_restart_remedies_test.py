@@ -241,6 +241,27 @@ def test_a_killed_run_cannot_be_attached(cluster, name, dense):
 
 
 @on_workers
+@pytest.mark.parametrize("later_steps", [0, 1])
+def test_a_run_that_was_killed_at_its_checkpoint_can_be_attached(
+    cluster, name, dense, later_steps
+):
+    model, plain = build()
+    run = remote.distribute(model, plain, cluster, name=name, dense=dense)
+    step(model, run)
+    run.checkpoint()
+    for _ in range(later_steps):
+        step(model, run)
+    trained = model(IDS).detach()
+    kill(run, dense)
+    refusal = pytest.raises(paramo.FailedPrecondition, match="without saving")
+    with (
+        refusal if later_steps else contextlib.nullcontext(),
+        remote.attach(reader := build()[0], name, cluster),
+    ):
+        torch.testing.assert_close(reader(IDS), trained)
+
+
+@on_workers
 def test_a_closed_optimizer_stores_no_loaded_weights(
     cluster, name, tmp_path, dense
 ):

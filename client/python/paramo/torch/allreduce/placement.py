@@ -77,6 +77,7 @@ class OnWorkers(Placement):
         self._saves = Saves(self._model, self.replica, state)
         self._match = StepMatch(state, options.keep_tables)
         self._is_interrupted = False
+        self._has_left_at = False  # the run's record, until the next step
 
     @property
     def team(self) -> GroupTeam:
@@ -150,6 +151,9 @@ class OnWorkers(Placement):
     def before_step(self) -> None:
         if self._match.check():
             self._model.store.write(run={MIXED: None})
+        if self._has_left_at:
+            self._model.store.write(run={"left_at": None})
+            self._has_left_at = False
 
     def agrees_to_stop(self, is_idle: bool) -> bool:
         if self._member.tally.stops or self._member.group.size == 1:
@@ -205,7 +209,11 @@ class OnWorkers(Placement):
         return Outcome(is_chosen=is_root)
 
     def save(self) -> None:
-        self._saves.save()
+        """A lone worker also records that the tables are at the save's step,
+        because only it can withdraw that before they change."""
+        self._has_left_at = bool(self._member.job) and self._team.size == 1
+        steps = self._state.progress.steps
+        self._saves.save(**({"left_at": steps} if self._has_left_at else {}))
 
     def save_last_step(self) -> None:
         self._saves.save_without_changes()

@@ -42,7 +42,8 @@ def _is_whole(store: ModelStore, dense: str) -> bool:
     if dense == "external":
         return (step or 0) >= recorded_steps(store.cluster, store.name)[0]
     has_finished = store.phase() is not Phase.UNFINISHED
-    return (has_finished or run.get("left_at") == step) and not run.get("mixed")
+    differs = run.get("mixed") or run.get("unsaved_load")
+    return (has_finished or run.get("left_at") == step) and not differs
 
 
 def _has_workers(cluster: Cluster, name: str) -> bool:
