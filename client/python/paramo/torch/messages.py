@@ -94,6 +94,7 @@ def needs_distribute(message: str) -> InvalidArgument:
     return invalid(
         message,
         "train with the result of paramo.torch.distribute(model, optimizer), "
+        'with name= and existing="resume" to continue a stored model, and '
         'with dense="external" under DistributedDataParallel. Give a '
         "framework's Trainer that optimizer, or it creates another. If the "
         "table must not train, call requires_grad_(False) on its module",

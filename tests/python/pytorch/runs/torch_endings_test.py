@@ -4,6 +4,7 @@ import copy
 import functools
 import signal
 import threading
+from unittest import mock
 
 import paramo
 import pytest
@@ -136,7 +137,9 @@ def test_a_state_that_is_not_finite_is_never_saved(start, client, name):
         with pytest.raises(paramo.FailedPrecondition, match="last save"):
             run.optimizer.close()
     assert saved_step(client, name) == 2
-    assert attached(client, name).out.bias.isfinite().all()
+    # A hybrid's tables are now ahead of that save.
+    with mock.patch("paramo.torch.serving.attached.refuse_killed"):
+        assert attached(client, name).out.bias.isfinite().all()
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 import contextlib
 import copy
+import io
 import itertools
 
 import paramo
@@ -219,6 +220,8 @@ def test_a_state_from_a_refused_restart_is_refused(cluster, name, dense):
     kill(killed[1], dense)
     model, run = start()
     state = copy.deepcopy(model.state_dict())
+    with pytest.raises(paramo.FailedPrecondition, match="keep_tables"):
+        torch.save({"model": model.state_dict()}, io.BytesIO())
     kill(run, dense)
     model, run = start()
     with pytest.raises(paramo.FailedPrecondition, match="loaded nothing"), run:
@@ -226,7 +229,7 @@ def test_a_state_from_a_refused_restart_is_refused(cluster, name, dense):
 
 
 @on_workers
-def test_a_killed_run_cannot_be_attached(cluster, name, dense):
+def test_a_killed_run_cannot_be_attached(cluster, name, dense, tmp_path):
     model, plain = build()
     run = remote.distribute(model, plain, cluster, name=name, dense=dense)
     step(model, run)
@@ -238,6 +241,27 @@ def test_a_killed_run_cannot_be_attached(cluster, name, dense):
     kill(run, dense)
     with pytest.raises(paramo.FailedPrecondition, match="attach a version"):
         remote.attach(build()[0], name, cluster)
+    cluster.snapshot("killed", tmp_path, models=name)
+    with pytest.raises(paramo.FailedPrecondition, match="attach a version"):
+        remote.attach(build()[0], name, snapshot=("killed", tmp_path))
+
+
+def test_a_refused_label_does_not_reopen_a_finished_hybrid(cluster, name):
+    def attempt(width=2, **options):
+        model, plain = build(width)
+        options |= {"name": name, "dense": "allreduce"}
+        with remote.distribute(model, plain, cluster, **options) as run:
+            step(model, run)
+        return run
+
+    with pytest.raises(paramo.InvalidArgument, match="is closed"):
+        attempt().batches([0])
+    with pytest.raises(paramo.InvalidArgument, match="of another model"):
+        attempt(3, run="wide", existing="resume")
+    with pytest.raises(paramo.FailedPrecondition, match="is finished"):
+        attempt(existing="reset")
+    remote.continue_run(name, cluster)
+    assert attempt().steps == 2
 
 
 @on_workers
@@ -253,7 +277,7 @@ def test_a_run_that_was_killed_at_its_checkpoint_can_be_attached(
         step(model, run)
     trained = model(IDS).detach()
     kill(run, dense)
-    refusal = pytest.raises(paramo.FailedPrecondition, match="without saving")
+    refusal = pytest.raises(paramo.FailedPrecondition, match="have not saved")
     with (
         refusal if later_steps else contextlib.nullcontext(),
         remote.attach(reader := build()[0], name, cluster),

@@ -12,7 +12,7 @@ from paramo.torch.data.position import PLACEMENT, Position
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.model.store import Phase
+from paramo.torch.model.store import NEEDS_LABEL, Phase
 from paramo.torch.names import positional_tensors
 from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.placement import StartPlacement
@@ -53,7 +53,9 @@ class Startup(StartPlacement):
     def survey(self) -> Survey:
         model = self._model
         phase = self._model.store.phase()
-        if phase is Phase.FINISHED:
+        is_reserved = phase is Phase.CONTINUED and not self._state.label
+        is_reserved = is_reserved and model.store.run().get(NEEDS_LABEL, False)
+        if phase is Phase.FINISHED or is_reserved:
             raise self._saves.status.refusal()
         model.reload()
         self._saved = None if phase is Phase.RESET else self._saves.read()
@@ -135,7 +137,7 @@ class Startup(StartPlacement):
             self._load_adapted(model.store.run(), plan.renews)
         if self._loaded and not is_loaded:
             self._replica.load_own(self._loaded, takes_residuals=True)
-        run: dict[str, Any] = {}
+        run: dict[str, Any] = {NEEDS_LABEL: None}
         if self._job:
             run[MIXED] = self._choose_rows(plan, saved)
             self._pipeline.tables.bind()

@@ -8,7 +8,7 @@ from paramo.cluster import Cluster
 from paramo.default_cluster import default_cluster
 from paramo.errors import FailedPrecondition, NotFound, ParamoError
 from paramo.torch.model import runs
-from paramo.torch.model.store import RUNS, ModelStore, Phase
+from paramo.torch.model.store import NEEDS_LABEL, RUNS, ModelStore, Phase
 
 _POLL_SECONDS = 1.0
 
@@ -38,7 +38,7 @@ def continue_run(name: str, cluster: Cluster | None = None) -> None:
     if phase:
         was_finished = phase in (Phase.FINISHED, Phase.CONTINUED)
         phase = Phase.CONTINUED if was_finished else Phase.UNFINISHED
-        store.write(run={"phase": phase.value})
+        store.write(run={"phase": phase.value, NEEDS_LABEL: None})
 
 
 def reset_run(name: str, cluster: Cluster | None = None) -> None:

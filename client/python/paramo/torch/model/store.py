@@ -30,6 +30,8 @@ ATTEMPT = "attempt"
 CHECKPOINTS = "checkpoints"
 PUBLISHER = "publisher"
 RUNS = "runs"
+# The run's field that says that only a label has reopened a finished run.
+NEEDS_LABEL = "needs_label"
 VALUE = "value/"
 EXTRAS = "extras/"
 RESIDUAL = "residual/"

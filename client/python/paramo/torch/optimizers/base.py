@@ -129,8 +129,14 @@ class RunOptimizer(torch.optim.Optimizer):
             FailedPrecondition: 20 loops in a row have not advanced the epoch,
                 or no replacement has come within `timeout` seconds.
         """
-        self._paramo_run.check_latest()
-        return self._paramo_run.batches.run(loader, accumulate)
+        run = self._paramo_run
+        run.check_latest()
+        if not run.is_open and run.state.policy.saves_together:
+            raise invalid(
+                "the optimizer is closed",
+                'to train on, start a new run= with existing="resume"',
+            )
+        return run.batches.run(loader, accumulate)
 
     def position(self) -> dict[str, Any]:
         """Returns what all workers have trained through `batches`.
@@ -311,7 +317,7 @@ class RunOptimizer(torch.optim.Optimizer):
             raise invalid(
                 "the optimizer is closed, so it cannot publish",
                 "call publish() before close(), or publish the stored model "
-                "with cluster.models.publish",
+                "with cluster.models.publish(name, store)",
             )
         if not (isinstance(timeout, int | float) and timeout > 0):
             raise invalid(f"timeout is {timeout!r}", "pass seconds above 0")

@@ -12,7 +12,7 @@ from paramo._core import fault_point
 from paramo.internal import Link
 from paramo.torch.messages import invalid, say
 from paramo.torch.model import runs
-from paramo.torch.model.store import ModelStore, Phase
+from paramo.torch.model.store import NEEDS_LABEL, ModelStore, Phase
 from paramo.torch.run.facts import Facts, Occasion, Survey
 from paramo.torch.run.heartbeat import RunHeartbeat
 from paramo.torch.run.start_table import Action, Refusal, choose
@@ -255,7 +255,8 @@ class Label:
     def _continue_model(self) -> None:
         self.check_open()
         if self._store.phase() is Phase.FINISHED:
-            self._store.write(run={"phase": Phase.CONTINUED.value})
+            run = {"phase": Phase.CONTINUED.value, NEEDS_LABEL: True}
+            self._store.write(run=run)
         self._edit(lambda entry: entry.pop("publishing", None))
 
     def _edit(self, edit: Callable[[runs.Entry], object]) -> None:

@@ -206,7 +206,7 @@ class Binding:
             raise NotFound(
                 f"model {view.manifest.name!r} has no saved dense layers",
                 action="attach a model",
-                hint="pass checkpoint_steps= to its trainers",
+                hint="call optimizer.checkpoint() in its trainers",
             )
         found: dict[str, Tensor] = self._own(values.decode(saved))
         extra = {k: found.pop(k) for k in list(found) if extra_state.is_key(k)}

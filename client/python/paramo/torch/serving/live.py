@@ -16,11 +16,13 @@ from paramo.internal import Link
 from paramo.local import LocalCluster
 from paramo.snapshot import Location, SnapshotStore
 from paramo.table import Table
+from paramo.torch.data.receipts import table_of
 from paramo.torch.messages import warn
 from paramo.torch.model.manifest import Manifest
 from paramo.torch.model.store import ModelStore, unconverted_tables
 from paramo.torch.names import table_name
 from paramo.torch.serving.erasures import follow_erasures
+from paramo.torch.serving.killed import refuse_killed
 from paramo.torch.serving.source import Found, T, View
 from paramo.torch.table.marks import Marks
 
@@ -180,7 +182,8 @@ def restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
 
     Its rows neither expire nor yield to a row limit, but obey erasures.
     """
-    stored = SnapshotStore(url).describe(snapshot).tables.keys()
+    info = SnapshotStore(url).describe(snapshot)
+    stored = info.tables.keys()
     unconverted = stored & unconverted_tables(name)
     own = unconverted | (stored & {table_name(f"{name}.model")})
     if not own:
@@ -211,7 +214,11 @@ def restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
             if others and ModelStore(cluster, name).manifest() is None:
                 # The name is that of a model's second optimizer.
                 restore(others)
-            entries = _find_manifest(cluster, name).used().values()
+            manifest = _find_manifest(cluster, name)
+            if manifest.dense == "external" and table_of(name) in stored:
+                restore([table_of(name)])
+            refuse_killed(cluster, name, info.jobs)
+            entries = manifest.used().values()
             if tables := [entry.table for entry in entries if entry.table]:
                 restore(tables)
         follow_erasures(cluster, snapshot, url, restored)

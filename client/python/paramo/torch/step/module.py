@@ -155,7 +155,7 @@ class TableModule(nn.Module):
         is_plain = "weight" in entries  # as in torch.nn
         if not is_plain and callers.in_distributed_checkpoint():
             destination[prefix + "weight"] = checkpoint.in_one_entry(entries)
-            rows.checks.saved_rows.note_copy(entries.values())
+            rows.checks.saved_rows.note_copy(entries.values(), rows.role.match)
             return
         copied = entries.get("weight", entries.get("values"))
         if type(copied) is Tensor:
@@ -166,7 +166,7 @@ class TableModule(nn.Module):
                 value if is_fixed else value.as_subclass(Resizable)
             )
         rows.checks.saved_rows.note_copy(
-            destination[prefix + key] for key in entries
+            (destination[prefix + key] for key in entries), rows.role.match
         )
         if "snapshot" in entries and rows.spec.is_bounded:
             destination[prefix + ORDER_HINT] = torch.ones(

@@ -82,6 +82,7 @@ class SavedRows:
         self._may_be_fresh = False  # spares most steps a look at `_fresh`
         self._steps = 0
         self._model: Callable[[], nn.Module | None] = lambda: None
+        self._match: Callable[[], Any] = lambda: None
 
     @staticmethod
     def watch(model: nn.Module, tables: list[SavedRows], resumes: bool) -> None:
@@ -126,7 +127,11 @@ class SavedRows:
             _old.pop(storage, None)
             self._may_be_fresh = True
 
-    def note_copy(self, entries: Iterable[Any]) -> None:
+    def note_copy(
+        self, entries: Iterable[Any], match: Callable[[], Any]
+    ) -> None:
+        """Takes `Role.match`."""
+        self._match = match
         self._is_current = True
         copy = _Copy(self, self._steps)
         for entry in entries:
@@ -237,6 +242,14 @@ def check_usable(entries: Collection[Any]) -> None:
     for owner in owners:
         if any(x.data_ptr() in addresses for x in owner._dense_memory()):
             raise owner.refusal()
+
+
+def check_run_is_whole(entries: Iterable[Any]) -> None:
+    """Raises FailedPrecondition for rows of a restart that must load first."""
+    tensors = (x for x in entries if issubclass(type(x), Tensor))
+    for owner in {x.owner for x in map(_find_copy, tensors) if x}:
+        if (match := owner._match()) and match.is_refused:
+            match.check()
 
 
 def _owners_at(

@@ -18,7 +18,8 @@ def wrap() -> None:
     @functools.wraps(plain)
     def save(obj: Any, *args: Any, **kwargs: Any) -> Any:
         with contextlib.suppress(RecursionError):  # pickle allows a cycle
-            saved_rows.check_usable(private.tree_leaves(obj))
+            saved_rows.check_usable(entries := private.tree_leaves(obj))
+            saved_rows.check_run_is_whole(entries)
         return plain(obj, *args, **kwargs)
 
     replace_everywhere("save", plain, save)
