@@ -209,9 +209,8 @@ class OnWorkers(Placement):
         return Outcome(is_chosen=is_root)
 
     def save(self) -> None:
-        """A lone worker also records that the tables are at the save's step,
-        because only it can withdraw that before they change."""
-        self._has_left_at = bool(self._member.job) and self._team.size == 1
+        """A hybrid also records that its tables are at the save's step."""
+        self._has_left_at = bool(self._member.job)
         steps = self._state.progress.steps
         self._saves.save(**({"left_at": steps} if self._has_left_at else {}))
 

@@ -125,7 +125,7 @@ class Saves:
 
     def receipts(self) -> list[Any]:
         """Returns the parts with which a push counts its step."""
-        if not (self._model and self._counts_steps()):
+        if not (self._extras.objects and self._model and self._counts_steps()):
             return []
         if self._receipts is None:
             self._receipts = Receipts(self._cluster, self._model.name)
