@@ -16,7 +16,8 @@ from paramo.torch.data.pushes import Notes
 from paramo.torch.data.receipts import STEPS_KEY, Receipts, has_receipts
 from paramo.torch.run.extras import Course
 
-_KEYS = 1 << 20  # for each row; below `STEPS_KEY`, and far above the keys of ranks
+# For each row. They are below `STEPS_KEY`, and far above the keys of ranks.
+_KEYS = 1 << 20
 
 
 class ScheduleNote:
