@@ -139,7 +139,8 @@ def list_events(nodes, client, snapshots):
         wait_for(lambda: count_old_rows() == USED_OLD_ROWS)
 
     def erase():
-        assert client.erase("t", keys_of(ERASED)).found == len(ERASED)
+        erased = client.erase("t", keys_of(ERASED), forget_stores=snapshots)
+        assert erased.found == len(ERASED)
 
     def is_balanced():
         count = len(nodes.servers)
