@@ -90,8 +90,8 @@ std::string WithUndoneCheckpoints(const std::string& present,
 // Whether the record "run" says that rows were loaded after the last save.
 bool HasUnsavedLoad(const std::string& run);
 
-// Whether it says that a hybrid's save may lack steps that the tables have.
-// With the job, its clock tells the rest.
+// Whether the record "run" shows that a hybrid's dense layers may be older than
+// its tables. If the job exists, the caller must also check RoundsSinceSave.
 bool MayLackSteps(const std::string& run, bool has_job);
 
 // Returns the held-out figures in the record "run", if the run has finished.

@@ -77,7 +77,7 @@ class OnWorkers(Placement):
         self._saves = Saves(self._model, self.replica, state)
         self._match = StepMatch(state, options.keep_tables)
         self._is_interrupted = False
-        self._has_left_at = False  # the run's record, until the next step
+        self._has_left_at = False  # the next step must delete that field
 
     @property
     def team(self) -> GroupTeam:

@@ -30,7 +30,8 @@ ATTEMPT = "attempt"
 CHECKPOINTS = "checkpoints"
 PUBLISHER = "publisher"
 RUNS = "runs"
-# The run's field that says that only a label has reopened a finished run.
+# A field of the run's record. A labelled start has reopened the finished run,
+# which stays finished for starts without a label.
 NEEDS_LABEL = "needs_label"
 VALUE = "value/"
 EXTRAS = "extras/"

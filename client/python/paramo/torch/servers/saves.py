@@ -261,7 +261,8 @@ class Saves:
         data = self._read_extras()
         if self._counts_steps() and (own := self.note.read_count(model.name)):
             last = recorded = max(recorded, own)
-            if data and not (self.is_first or plan.renews):  # it may step less
+            # A further optimizer may step less often than the first one.
+            if data and not (self.is_first or plan.renews):
                 saved = decode(data)["steps"]
         if member and last and since > 0:
             idle = idle_note.read(self._cluster, model.name, member)

@@ -1,4 +1,4 @@
-"""Refuses to attach dense layers that workers saved before the tables' step."""
+"""Refuses to attach a model whose dense layers are older than its tables."""
 
 from __future__ import annotations
 
