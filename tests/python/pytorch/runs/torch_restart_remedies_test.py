@@ -524,3 +524,37 @@ def test_a_run_beside_an_open_hybrid_needs_its_own_connection(
             ) as run:
                 step(model, run)
             assert run.steps == 1
+
+
+@pytest.mark.filterwarnings("ignore:.*keep_tables=True accepts")
+@pytest.mark.parametrize("saves_at", [None, 2])
+def test_keep_tables_finishes_a_hybrid_that_was_killed_after_its_last_step(
+    cluster, name, saves_at
+):
+    def attempt(run="a", is_killed=False, **options):
+        model, plain = build()
+        options |= {"name": name, "run": run, "dense": "allreduce"}
+        optimizer = remote.distribute(model, plain, cluster, **options)
+        with contextlib.nullcontext() if is_killed else optimizer:
+            while optimizer.epoch < 2:
+                for _ in optimizer.batches(remote.Sampler(2, 1)):
+                    step(model, optimizer)
+                if optimizer.steps == saves_at:
+                    optimizer.checkpoint()
+        return optimizer
+
+    die(attempt(is_killed=True))
+    with pytest.raises(paramo.FailedPrecondition, match="keep_tables"):
+        attempt()
+    attempt(keep_tables=True)
+    remote.attach(build()[0], name, cluster).close()
+    assert attempt("b", existing="resume").run_steps == 4
+
+
+def test_an_unknown_table_option_is_refused_before_a_change(cluster, name):
+    model, plain = build()
+    with pytest.raises(paramo.InvalidArgument, match="'max_row'.*max_rows"):
+        remote.distribute(
+            model, plain, cluster, name=name, table_options={"max_row": 9}
+        )
+    assert type(model[0]) is nn.Embedding

@@ -166,7 +166,11 @@ class Label:
         self._edit(lambda entry: entry.update(publishing=steps, finished=False))
 
     def finish(
-        self, steps: int, waits_for_peers: bool, ends: bool = True
+        self,
+        steps: int,
+        waits_for_peers: bool,
+        ends: bool = True,
+        is_mixed: bool = False,
     ) -> None:
         """Marks the run as finished. With `waits_for_peers`, only the job's
         last worker does so, provided that some worker has passed `ends`."""
@@ -188,7 +192,8 @@ class Label:
             if live - closed:
                 entry["closed"] = sorted(closed & live)
             elif "last_step" in entry:
-                entry["finished"] = _is_complete(entry, entry["last_step"])
+                last_step = entry["last_step"]
+                entry["finished"] = _is_complete(entry, last_step, is_mixed)
 
         fault_point("run.close.finishing")
         if member and member.first_clock:
@@ -270,8 +275,13 @@ class Label:
         return next((x for x in listed if x["name"] == self.text), None)
 
 
-def _is_complete(entry: runs.Entry, steps: int) -> bool:
+def _is_complete(entry: runs.Entry, steps: int, is_mixed: bool = False) -> bool:
     """Returns whether the run has trained, and lacks no version of its last
-    step. The steps of a loaded checkpoint alone are not training."""
-    is_past = steps > max(entry["first_step"], entry.get("publishing", 0))
-    return bool(is_past and entry["optimizers"])
+    step. The steps of a loaded checkpoint alone are not training.
+
+    Args:
+        is_mixed: the tables have steps that `steps` does not count.
+    """
+    is_past = is_mixed or steps > entry["first_step"]
+    is_published = steps > entry.get("publishing", -1)
+    return bool(is_past and is_published and entry["optimizers"])

@@ -232,6 +232,7 @@ class RunRecorder:
             Aborted: the version of a labelled run's last step is missing.
         """
         ends = bool(self._state.model and self._state.model.may_finish)
+        is_mixed = self._state.decision.plan.facts.is_mixed
         note_close(self._store)
         if ends and not self._state.cluster.closed:
             self._store.note_failure(None)  # of a peer, which it has outlasted
@@ -242,12 +243,16 @@ class RunRecorder:
         if self.label:
             self._check_last_version(self.label)
             waits = not self._state.policy.saves_together
-            self.label.finish(self._state.progress.steps, waits, ends)
+            self.label.finish(self._state.progress.steps, waits, ends, is_mixed)
         elif self._attempt and self._is_marked and ends:
             ended = launch.finished(self._attempt.mark)
             mark = ended if self._state.policy.saves_together else None
             self._store.write(run={"launch": mark, "ended_launch": ended})
-        self._check_progress(has_looped)
+        restarts = self._state.decision.plan.restarts
+        if restarts and ends and (self.steps or is_mixed):
+            self._state.decision.close()  # it has completed an earlier attempt
+        else:
+            self._check_progress(has_looped)
 
     def leave(self, has_ended: bool) -> None:
         self._state.decision.close()

@@ -146,7 +146,8 @@ class OnServers(Placement):
             is_stored,
             phase if phase is Phase.RESET else None,
             self.team.is_rejoining,
-            f"stop all workers and call cluster.delete_job({name!r})",
+            "stop all workers, wait until their leases have expired, and call "
+            f"cluster.delete_job({name!r})",
             resets_untrained=self._job is not None or has_files,
             is_unrecorded=not is_stored and self.dense.was_trained(),
         )

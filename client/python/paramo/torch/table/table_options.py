@@ -7,12 +7,14 @@ from typing import Any
 
 from torch import Tensor, nn
 
+from paramo.cluster import Cluster
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table import selection
 from paramo.torch.table.initial.built import has_values, record_of
 from paramo.torch.table.target import ModelScale
 
 _SCALE_MAX = 1000  # initial values must fit 16-bit storage
+_OPTIONS = {*(Cluster.table.__kwdefaults__ or ()), "existing", "snapshots"}
 
 
 def by_module(
@@ -21,7 +23,7 @@ def by_module(
     """Returns the options of each embedding whose weight is in `weights`.
 
     Raises:
-        InvalidArgument: a pattern names no table.
+        InvalidArgument: a pattern names no table, or an option is unknown.
     """
     shared = {k: x for k, x in options.items() if not isinstance(x, Mapping)}
     tables = {
@@ -37,6 +39,11 @@ def by_module(
         ):
             chosen[module] |= options[pattern]
     for module, name in tables.items():
+        if unknown := sorted(chosen[module].keys() - _OPTIONS):
+            raise invalid(
+                f"table_options has the unknown option {unknown[0]!r}",
+                f"use {', '.join(sorted(_OPTIONS))}",
+            )
         built = getattr(module, "_rows", None)
         if built and built.store is None and chosen[module].get("snapshots"):
             warn(
