@@ -389,6 +389,21 @@ class Membership:
         self.job._is_renewable = is_renewable
         self.job._joined()
 
+    def await_live_peer(self) -> None:
+        """Precedes a join. A worker that joins a running job skips two steps,
+        which nobody would train if all members were in fact dead. This waits
+        for one member's heartbeat, or until all leases have expired."""
+        link = Link(cast(Cluster, self.job._cluster))
+        name = self.job.name
+        since = time.monotonic()
+        while self.job._core is None:
+            elapsed_ms = (time.monotonic() - since) * 1000
+            live = [x for x in link.sessions(name) if x.is_live]
+            is_heard = any(x.silent_ms <= elapsed_ms for x in live)
+            if is_heard or not live or link.native.is_job_waiting(name):
+                return
+            time.sleep(_POLL_SECONDS)
+
     def ensure_joined(self) -> None:
         self.job._joined()
 

@@ -168,16 +168,16 @@ class OnWorkers(Placement):
     def describe(self, facts: SaveFacts) -> SaveFacts:
         last_step = self._state.last_step
         changes = last_step.describe()
-        has_rows = any(
-            x.was_loaded for x in self._state.pipeline.tables.groups()
-        )
+        tables = self._state.pipeline.tables.groups()
+        has_rows = bool(last_step.loads) and any(x.was_loaded for x in tables)
+        has_rows |= any(x.writes.has_unusual() for x in tables)
         has_stepped = last_step.steps > 0
         return facts._replace(
             has_trained=has_stepped,
             has_peers=self._team.size > 1,
             changes=changes._replace(
                 differ=has_stepped and changes.differ,
-                has_rows=has_stepped and bool(last_step.loads) and has_rows,
+                has_rows=has_stepped and has_rows,
             ),
         )
 

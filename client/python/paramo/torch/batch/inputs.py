@@ -34,6 +34,9 @@ def check_keys(rows: Rows, ids: Tensor) -> None:
     rows.checks.check_saved(is_lookup=True)
     if rows.role.is_detached:
         rows.check_current(is_lookup=True)
+    if rows.role.awaits_load:
+        if (match := rows.role.match()) and match.is_refused:
+            match.check()
 
 
 def make_call(

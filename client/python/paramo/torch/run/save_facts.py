@@ -43,7 +43,7 @@ class Changes(NamedTuple):
         differ: the module lacks the dense layers that an automatic save takes.
             The program may have undone a change, or the servers may have it.
         written: the tensors that are known to have been written.
-        has_rows: a load has included tables, which take a load at once.
+        has_rows: a load or a write has included tables, which take it at once.
         is_lost: no copy of the last step's dense layers is left.
         non_finite: a changed parameter that the servers would refuse.
     """

@@ -14,8 +14,8 @@ NEEDS_ONE_WORKER = (
 )
 ENDS_WITH_LOAD = (
     "the run ends without close(), but the cluster holds the weights that were "
-    "loaded after the last step, and not that step's, because a load that "
-    "includes tables takes effect at once"
+    "loaded or written after the last step, and not that step's, because a "
+    "change that includes tables takes effect at once"
 )
 ENDS_WITHOUT_CHANGES = (
     "the run ends without close(), so the cluster does not get the weights "

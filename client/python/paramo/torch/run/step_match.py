@@ -32,6 +32,7 @@ class StepMatch:
     def await_load(self, problem: str) -> None:
         """Notes that the start has resumed no whole state."""
         self._problem = problem
+        self._state.pipeline.tables.role.awaits_load = True
 
     @property
     def is_refused(self) -> bool:
@@ -56,6 +57,7 @@ class StepMatch:
         lacks_load = self._lacks_load()
         problem = self._problem
         self._problem = ""
+        self._state.pipeline.tables.role.awaits_load = False
         if lacks_load:
             warn(f"{problem}. keep_tables=True accepts that")
         return True

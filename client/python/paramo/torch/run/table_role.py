@@ -251,3 +251,14 @@ class RunRole(Role):
             model.note_load()
             if self._steps_at_start:
                 self._later_runs.mark()
+
+    def before_write(self) -> None:
+        model = self._model()
+        state = self._state()
+        has_stepped = self._is_open and self.steps != self._steps_at_start
+        if not (model and state and has_stepped and self._has_dense):
+            return
+        model.note_load()
+        for run in state.model_runs():
+            if dense := run.pipeline.dense:
+                dense.mark_until_upload()

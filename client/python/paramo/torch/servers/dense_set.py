@@ -23,7 +23,13 @@ from paramo.torch.servers.parameter import (
     open_parameters,
     read_moments,
 )
-from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Marks, WriteCheck
+from paramo.torch.table.marks import (
+    LOAD_SEED,
+    MOMENTS_SEED,
+    Load,
+    Marks,
+    WriteCheck,
+)
 from paramo.torch.table.rules import translate
 from paramo.torch.table.rules.translate import Group
 from paramo.torch.team import team_of
@@ -393,10 +399,20 @@ class DenseSet:
             _assign_changed(changed)
         self.report_upload()
 
-    def _upload_load(self, changed: Changed, seed: int) -> None:
+    def mark_until_upload(self) -> None:
+        """Precedes a write to a table, which takes it at once. The program may
+        be writing the dense layers too, as when it swaps in an average."""
+        if self.remotes:
+            mark = Load(self._cluster, self._marked_tensor(), LOAD_SEED)
+            mark.begin()
+            self.after_upload.append(mark.cancel)
+
+    def _marked_tensor(self) -> str:
         """The mark of one tensor stands for all dense layers."""
-        first = min(remote.name for remote in self.remotes.values())
-        with self.write_check.loading(first, seed) as mark:
+        return min(remote.name for remote in self.remotes.values())
+
+    def _upload_load(self, changed: Changed, seed: int) -> None:
+        with self.write_check.loading(self._marked_tensor(), seed) as mark:
             if changed:
                 mark.begin()
             _assign_changed(changed)

@@ -95,6 +95,7 @@ class OnServers(Placement):
             )
         if member:
             member.await_leases()
+            member.await_live_peer()
         if sync is None:
             if workers != 1 and not Link(cluster).shared:
                 raise invalid(
@@ -112,6 +113,7 @@ class OnServers(Placement):
         users[job] = users.get(job, 0) + 1
         self._job = job
         cleanup.push(functools.partial(self._shared.leave_job, job))
+        Membership(job).await_live_peer()
         Membership(job).join()
 
     def needs_job(self) -> bool:
@@ -291,6 +293,8 @@ class OnServers(Placement):
     ) -> Outcome | None:
         assert self._claim and self._residuals
         purpose = plan.facts.purpose
+        if not plan.facts.changes.differ:
+            self.dense.report_upload()
         if purpose is Purpose.PUBLISH:
             is_chosen = self._claim.take(self._state.progress.steps)
         else:

@@ -23,10 +23,12 @@ class Role:
         model: the model's name, or "".
         is_detached: the model's run has ended, so the cluster's dense layers
             would not change with a load.
+        awaits_load: a restart may have dense layers of another step.
         match: returns the run's `StepMatch`, if it has one.
     """
 
     is_detached = False
+    awaits_load = False
 
     def __init__(self, cluster: Cluster, model: str = "") -> None:
         self.model = model
@@ -89,3 +91,6 @@ class Role:
 
     def before_load(self) -> None:
         """Records that the saved dense layers may no longer fit the rows."""
+
+    def before_write(self) -> None:
+        """Does the same for a write that is no usual part of the steps."""

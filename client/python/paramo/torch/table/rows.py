@@ -122,7 +122,7 @@ class Rows:
         self.gradient = RowGradient(TableRows(self))
         self.checks = RowChecks(spec.declared)
         self.write_check = WriteCheck(cluster)
-        self._writes = WeightWrites(self.write_check)
+        self.writes = WeightWrites(self.write_check)
         self.number = next(_numbers)
         self.ref = weakref.ref(self)
         self.ids_device = torch.device("cpu")
@@ -229,7 +229,7 @@ class Rows:
         self.checks.saved_rows.check_step()
         if self.checks.copies.held:
             self.checks.copies.clear()
-        self._writes.steps += 1
+        self.writes.steps += 1
         self._kept.clear()
         self.was_resumed = self.was_loaded = False
         self.last_snapshot = None
@@ -497,7 +497,9 @@ class Rows:
         if (table := self.table) and self.local.staged is None:
             whole = result or Result(None, keys, values)
             team_of(self.cluster).assign(
-                lambda: self._writes.assign(table, keys, values, whole)
+                lambda: self.writes.assign(
+                    self.role, table, keys, values, whole
+                )
             )
             self.last_snapshot = None
         elif not self._ignores_initial_rows():

@@ -10,6 +10,7 @@ from torch import Tensor
 from paramo.errors import ParamoError
 from paramo.table import Table
 from paramo.torch.table.marks import WriteCheck, operator_seed
+from paramo.torch.table.role import Role
 from paramo.torch.table.rules.translate import array, key_array
 
 _MARKED_REPEATS_MAX = 4
@@ -45,12 +46,26 @@ class WeightWrites:
         self.steps = 0
         # Each operator's last step, and its calls in consecutive steps.
         self._calls: dict[object, tuple[int, int]] = {}
+        self._unusual_at = -1
+
+    def has_unusual(self) -> bool:
+        """Whether a write that is no part of training follows the last step."""
+        return self._unusual_at == self.steps
 
     def assign(
-        self, table: Table, keys: Tensor, values: Tensor, result: Result
+        self,
+        role: Role,
+        table: Table,
+        keys: Tensor,
+        values: Tensor,
+        result: Result,
     ) -> None:
         """Writes the rows of `result` that differ from the table's rows."""
-        is_marked = len(keys) > 1 and not self._count_repeat(result.operator)
+        is_usual = self._count_repeat(result.operator)
+        if not is_usual:
+            role.before_write()
+            self._unusual_at = self.steps
+        is_marked = len(keys) > 1 and not is_usual
         if not (is_marked or self._check.knows_marks()):
             table.assign(key_array(keys), array(values))
             return

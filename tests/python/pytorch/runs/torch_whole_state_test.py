@@ -1,0 +1,169 @@
+"""An interruption leaves no mixed model, and no step that nobody trained."""
+
+import contextlib
+import copy
+import signal
+
+import paramo
+import pytest
+
+torch = pytest.importorskip("torch")
+import paramo.torch as remote  # noqa: E402
+from paramo.torch.open_runs import Reason  # noqa: E402
+from support.processes import fork_context  # noqa: E402
+from support.replicas import die, in_threads  # noqa: E402
+from support.waiting import TIMEOUT  # noqa: E402
+from torch import nn  # noqa: E402
+
+PLACEMENTS = "servers", "allreduce", "external"
+
+
+class Counter(nn.Module):
+    """Each step adds 1 to a table's rows and to a dense parameter."""
+
+    def __init__(self):
+        super().__init__()
+        self.table = nn.Embedding.from_pretrained(torch.zeros(2, 1), False)
+        self.dense = nn.Parameter(torch.zeros(1))
+
+    def forward(self):
+        return torch.cat([self.table(torch.arange(2))[:, 0], self.dense])
+
+
+def start(cluster, name, **options):
+    model = Counter()
+    plain = torch.optim.SGD(model.parameters(), 1)
+    options |= {"name": name, "run": "a"}
+    return model, remote.distribute(model, plain, cluster, **options)
+
+
+def step(model, run):
+    run.zero_grad()
+    (-model().sum()).backward()
+    run.step()
+
+
+def kill(run, dense):
+    if dense == "allreduce":
+        die(run)
+    else:
+        run._paramo_run.end(Reason.LEAVE, OSError("killed"))
+
+
+def swap_in(model, value):
+    """Writes in place, as the helpers for averaged weights do."""
+    with torch.no_grad():
+        for parameter in model.parameters():
+            parameter.copy_(torch.full(parameter.shape, value))
+
+
+def stored(cluster, name):
+    """Returns the distinct values of the model, or None after a refusal."""
+    with (
+        contextlib.suppress(paramo.FailedPrecondition),
+        remote.attach(model := Counter(), name, cluster),
+    ):
+        return set(model().tolist())
+    return None
+
+
+@pytest.mark.filterwarnings("ignore:.*ends without close")
+@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize("dense", PLACEMENTS)
+def test_an_interrupted_swap_leaves_no_mixture(cluster, name, dense, is_killed):
+    model, run = start(cluster, name, dense=dense)
+    with contextlib.suppress(KeyboardInterrupt), run:
+        step(model, run)
+        run.checkpoint()
+        swap_in(model, 0.5)
+        if is_killed:
+            kill(run, dense)
+        raise KeyboardInterrupt
+    is_saved = dense == "allreduce" and not is_killed
+    assert stored(cluster, name) == ({0.5} if is_saved else None)
+
+
+@pytest.mark.filterwarnings("ignore:.*(ends without close|is incomplete)")
+def test_a_checkpoint_repairs_an_interrupted_swap(cluster, name):
+    model, run = start(cluster, name)
+    with contextlib.suppress(KeyboardInterrupt), run:
+        step(model, run)
+        state = copy.deepcopy(model.state_dict())
+        swap_in(model, 0.5)
+        raise KeyboardInterrupt
+    model, run = start(cluster, name)
+    with pytest.raises(paramo.FailedPrecondition, match="a checkpoint"), run:
+        step(model, run)
+    model, run = start(cluster, name)
+    with run:
+        model.load_state_dict(state)
+        step(model, run)
+    assert stored(cluster, name) == {2}
+
+
+@pytest.mark.filterwarnings("ignore:.*ends without close")
+@pytest.mark.parametrize("steps_on", [False, True])
+@pytest.mark.parametrize("dense", PLACEMENTS[:2])
+def test_a_finished_swap_leaves_the_last_step(cluster, name, dense, steps_on):
+    model, run = start(cluster, name, dense=dense)
+    with contextlib.suppress(KeyboardInterrupt), run:
+        step(model, run)
+        run.checkpoint()
+        swap_in(model, 0.5)
+        swap_in(model, 1.0)
+        if steps_on:
+            step(model, run)
+        raise KeyboardInterrupt
+    assert stored(cluster, name) == {1 + steps_on}
+
+
+@pytest.mark.parametrize("dense", PLACEMENTS[1:])
+def test_a_restart_does_not_evaluate_a_mixture(cluster, name, dense):
+    model, run = start(cluster, name, dense=dense)
+    step(model, run)
+    state = copy.deepcopy((model.state_dict(), run.state_dict()))
+    kill(run, dense)
+    model, run = start(cluster, name, dense=dense)
+    with run, torch.no_grad():
+        with pytest.raises(paramo.FailedPrecondition, match="a checkpoint"):
+            model()
+        model.load_state_dict(state[0])
+        run.load_state_dict(state[1])
+        assert model().tolist() == [1, 1, 1]
+
+
+def train_until_killed(address, name):
+    model, run = start(
+        paramo.connect(address), name, sync=paramo.BSP(), workers=2
+    )
+    while run.steps < 3:
+        step(model, run)
+    signal.pause()
+
+
+@pytest.mark.leases_expire
+def test_a_restart_within_the_lease_trains_each_step(address, cluster, name):
+    options = {"sync": paramo.BSP(), "workers": 2}
+    context = fork_context(__name__)
+    peer = context.Process(target=train_until_killed, args=(address, name))
+    peer.start()
+    try:
+        model, run = start(cluster, name, **options)
+        with contextlib.suppress(ZeroDivisionError), run:
+            while run.steps < 3:
+                step(model, run)
+            model().tolist()  # waits for the peer's last step
+            peer.kill()
+            raise ZeroDivisionError
+    finally:
+        peer.kill()
+        peer.join(TIMEOUT)
+
+    def restart(cluster, _):
+        model, run = start(cluster, name, **options)
+        with run:
+            while run.steps < 6:
+                step(model, run)
+
+    in_threads(address, 2, restart)
+    assert stored(cluster, name) == {6}
