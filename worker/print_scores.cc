@@ -8,6 +8,7 @@
 #include <cmath>
 #include <cstdio>
 #include <optional>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -48,7 +49,7 @@ class NumericColumns {
   void Clear() { std::ranges::fill(counts_, Counts()); }
 
   // `scaled` ends with the same features. An outlier has another key there.
-  void Count(absl::Span<const Feature> features, const SparseFeatures& scaled) {
+  void Count(std::span<const Feature> features, const SparseFeatures& scaled) {
     size_t at = scaled.keys.size() - features.size();
     for (const auto& [key, value, field] : features) {
       if (field >= counts_.size()) break;

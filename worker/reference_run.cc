@@ -1,6 +1,7 @@
 // paramo-worker --reference: the command around worker/reference/reference.h.
 #include <algorithm>
 #include <cstdio>
+#include <span>
 
 #include "absl/cleanup/cleanup.h"
 #include "absl/time/clock.h"
@@ -146,8 +147,8 @@ absl::Status SaveClassifier(const std::string& file, const Workload& work,
 absl::Status Save(const std::string& file, const Workload& work,
                   ReferenceResult& result) {
   if (work.job.classifier()) return SaveClassifier(file, work, result);
-  const std::vector<absl::Span<const float>> weights(result.weights.begin(),
-                                                     result.weights.end());
+  const std::vector<std::span<const float>> weights(result.weights.begin(),
+                                                    result.weights.end());
   if (work.sparse == nullptr) return SaveWeights(file, *work.model, weights);
   return SaveRows(file, work.sparse->tables(), weights);
 }

@@ -5,6 +5,7 @@
 #include <map>
 #include <utility>
 #include <vector>
+#include <array>
 
 #include "absl/strings/ascii.h"
 #include "absl/strings/match.h"
@@ -148,7 +149,7 @@ std::string OfflineText(const v1::ClusterState& state, const v1::Shard& shard) {
                       " reports: ", server.damage(), ".\n");
     }
   }
-  const auto outage = health::ExplainOutage(state, {shard.id()});
+  const auto outage = health::ExplainOutage(state, std::array{shard.id()});
   if (outage && outage->kind != health::Outage::Kind::kReplicasDown) {
     absl::StrAppend(&text, "Cause: ", outage->cause,
                     ".\nAdvice: ", outage->advice, ".\n");

@@ -4,11 +4,13 @@
 #include <algorithm>
 #include <cstring>
 #include <numeric>
+#include <span>
 #include <utility>
 
 #include "client/core/core.h"
 #include "client/core/key_lister.h"
 #include "client/core/lifetime/caller.h"
+#include "common/base/slice.h"
 #include "common/routing/routing.h"
 #include "common/rules/rule_table.h"
 #include "paramo/tensor.h"
@@ -180,8 +182,7 @@ Status RowScanner::PeekKeys(std::vector<uint64_t>& keys) {
   while (listed_.size() - next_ < options_.batch_rows && !lister_->done()) {
     if (Status listed = ListMoreKeys(); !listed.ok()) return listed;
   }
-  keys.assign_range(
-      absl::MakeSpan(listed_).subspan(next_, options_.batch_rows));
+  keys.assign_range(SliceUpTo(listed_, next_, options_.batch_rows));
   return {};
 }
 

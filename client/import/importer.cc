@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <numeric>
+#include <span>
 #include <string>
 #include <utility>
 #include <vector>
@@ -41,7 +42,7 @@ class BatchSender {
       }
       if (!failure_.ok()) return absl::CancelledError();
       batch.values.resize(std::min<uint64_t>(left, rows_max * dim));
-      PARAMO_RETURN_IF_ERROR(read(absl::MakeSpan(batch.values)));
+      PARAMO_RETURN_IF_ERROR(read(std::span(batch.values)));
       left -= batch.values.size();
       batch.keys.resize((batch.values.size() + dim - 1) / dim);
       batch.values.resize(batch.keys.size() * dim);

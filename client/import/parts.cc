@@ -6,6 +6,7 @@
 #include <limits>
 #include <optional>
 #include <set>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -44,7 +45,7 @@ class PartSequence {
     PARAMO_RETURN_IF_ERROR(OpenScale(part));
     PARAMO_ASSIGN_OR_RETURN(const TensorFile* file, file_.Open(part.path));
     PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file->Read(part.values));
-    return visit(part.values, [&](absl::Span<float> values) {
+    return visit(part.values, [&](std::span<float> values) {
       PARAMO_RETURN_IF_ERROR(reader.Read(values));
       return scaler_ ? scaler_->Apply(values) : absl::OkStatus();
     });
@@ -177,7 +178,7 @@ absl::Status ForEachPiece(std::span<const ImportPart> parts,
   return ForEachPart(parts, [&](const ArrayHeader& array, PartReader read) {
     for (uint64_t done = 0; done < array.elements; done += values.size()) {
       values.resize(std::min(array.elements - done, kFloatsPerPiece));
-      PARAMO_RETURN_IF_ERROR(read(absl::MakeSpan(values)));
+      PARAMO_RETURN_IF_ERROR(read(std::span(values)));
       PARAMO_RETURN_IF_ERROR(visit(array, done, values));
     }
     return absl::OkStatus();

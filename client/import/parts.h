@@ -51,7 +51,7 @@ absl::StatusOr<std::vector<ImportPart>> FindParts(
 absl::Status CheckParts(std::span<const ImportPart> parts);
 
 // Fills its argument with the next values of a part, times their scales.
-using PartReader = absl::FunctionRef<absl::Status(absl::Span<float>)>;
+using PartReader = absl::FunctionRef<absl::Status(std::span<float>)>;
 using PartVisitor =
     absl::FunctionRef<absl::Status(const ArrayHeader&, PartReader)>;
 

@@ -1,9 +1,11 @@
 #include "client/import/scaler.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "common/base/check.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 
 namespace paramo::client {
@@ -21,14 +23,14 @@ Scaler::Scaler(const PartScale& scale, uint64_t dim, ArrayReader reader)
       reader_(std::move(reader)),
       unread_(scale.array.elements) {}
 
-absl::Status Scaler::Apply(absl::Span<float> values) {
+absl::Status Scaler::Apply(std::span<float> values) {
   while (!values.empty()) {
     if (rows_left_ == 0) PARAMO_RETURN_IF_ERROR(NextBlocks());
     const float scale = scales_[first_ + column_ / block_columns_];
-    const absl::Span<float> run =
-        values.subspan(0, block_columns_ - column_ % block_columns_);
+    const std::span<float> run =
+        SliceUpTo(values, 0, block_columns_ - column_ % block_columns_);
     for (float& value : run) value *= scale;
-    values.remove_prefix(run.size());
+    values = values.subspan(run.size());
     column_ += run.size();
     if (column_ == dim_) {
       column_ = 0;
@@ -47,7 +49,7 @@ absl::Status Scaler::NextBlocks() {
   scales_.resize(std::min(unread_, rows * blocks_per_row_));
   unread_ -= scales_.size();
   first_ = 0;
-  return reader_.Read(absl::MakeSpan(scales_));
+  return reader_.Read(std::span(scales_));
 }
 
 }  // namespace paramo::client

@@ -2,9 +2,9 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "client/import/parts.h"
 #include "common/tensor_file/array_reader.h"
 
@@ -18,7 +18,7 @@ class Scaler {
 
   // Scales the next values in row-major order, which may end within a row.
   // Errors: those of the reader
-  absl::Status Apply(absl::Span<float> values);
+  absl::Status Apply(std::span<float> values);
 
  private:
   // Advances `first_` to the scales of the next rows.

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <atomic>
 #include <cstring>
+#include <span>
 #include <string>
 #include <utility>
 
@@ -33,7 +34,7 @@ class DiskLayer final : public Layer {
         value_bytes_(value_bytes),
         rows_(rows) {}
 
-  absl::Status Find(absl::Span<const Key> keys, std::vector<uint32_t>& pending,
+  absl::Status Find(std::span<const Key> keys, std::vector<uint32_t>& pending,
                     OnKey visit) const override {
     std::ranges::sort(pending, {}, [&](uint32_t i) { return keys[i]; });
     std::vector<KeyLookup> lookups;

@@ -6,11 +6,11 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <span>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 
 namespace paramo::serving {
@@ -27,14 +27,14 @@ class Layer {
   // `value` is null for a removed key.
   using OnKey = absl::FunctionRef<void(uint32_t index, const uint8_t* value)>;
   // `values` are consecutive, and aligned for floats if their size is.
-  using OnBatch = absl::FunctionRef<absl::Status(absl::Span<const Key> keys,
+  using OnBatch = absl::FunctionRef<absl::Status(std::span<const Key> keys,
                                                  const uint8_t* values)>;
 
   virtual ~Layer() = default;
 
   // `pending` holds indexes into `keys`. Visits those that the layer has, and
   // leaves the others in `pending`, in any order.
-  virtual absl::Status Find(absl::Span<const Key> keys,
+  virtual absl::Status Find(std::span<const Key> keys,
                             std::vector<uint32_t>& pending,
                             OnKey visit) const = 0;
   // Visits all keys that have a value.

@@ -2,6 +2,7 @@
 
 #include <atomic>
 #include <cstring>
+#include <span>
 #include <string>
 #include <thread>
 #include <utility>
@@ -33,7 +34,7 @@ class BlockConverter {
         value_bytes_(table.codec->row_bytes(table.dim)) {}
 
   // The result points into `block` or this object, until the next call.
-  absl::Span<const Row> Convert(absl::string_view block, size_t record_bytes) {
+  std::span<const Row> Convert(absl::string_view block, size_t record_bytes) {
     rows_.clear();
     if (!table_.codec->in_place && record_bytes != kDeletionRecordBytes) {
       narrow_.resize(block.size() / record_bytes * value_bytes_);
@@ -75,7 +76,7 @@ class SharedBuilder {
  public:
   explicit SharedBuilder(LayerBuilder& builder) : builder_(builder) {}
 
-  absl::Status Add(absl::Span<const BlockConverter::Row> rows) {
+  absl::Status Add(std::span<const BlockConverter::Row> rows) {
     const MutexLock lock(mu_);
     for (size_t i = 0; i < rows.size() && status_.ok(); ++i) {
       status_.Update(builder_.Add(rows[i].key, rows[i].value));

@@ -4,9 +4,11 @@
 #include <cstring>
 #include <deque>
 #include <numeric>
+#include <span>
 #include <utility>
 
 #include "client/loading/served_erasures.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 
 namespace paramo::serving {
@@ -34,11 +36,11 @@ class LevelRows final : public SearchSource {
     });
   }
 
-  absl::Status VisitKeys(absl::Span<const Key> keys,
+  absl::Status VisitKeys(std::span<const Key> keys,
                          Visitor visit) const override {
     const size_t batch = 1 + kScanBatchBytes / (dim() * sizeof(float));
     for (size_t first = 0; first < keys.size(); first += batch) {
-      PARAMO_RETURN_IF_ERROR(VisitBatch(keys.subspan(first, batch), visit));
+      PARAMO_RETURN_IF_ERROR(VisitBatch(SliceUpTo(keys, first, batch), visit));
     }
     return absl::OkStatus();
   }
@@ -60,7 +62,7 @@ class LevelRows final : public SearchSource {
  private:
   const Layer& layer() const { return *table_.levels[level_].layer; }
 
-  absl::Status VisitBatch(absl::Span<const Key> keys, Visitor visit) const {
+  absl::Status VisitBatch(std::span<const Key> keys, Visitor visit) const {
     std::vector<uint32_t> pending(keys.size());
     std::iota(pending.begin(), pending.end(), 0);
     std::vector<Key> stored;
@@ -87,7 +89,7 @@ class LevelRows final : public SearchSource {
 
 }  // namespace
 
-absl::Status LayeredTable::Lookup(absl::Span<const Key> keys,
+absl::Status LayeredTable::Lookup(std::span<const Key> keys,
                                   std::vector<uint32_t> indexes, char* values,
                                   char* found) const {
   std::vector<uint8_t> narrow(codec->in_place ? 0 : codec->row_bytes(dim));
@@ -141,11 +143,11 @@ absl::StatusOr<std::unique_ptr<ListIndex>> LayeredTable::BuildIndex(
 }
 
 absl::Status LayeredTable::ScanLayer(
-    const Layer& layer, absl::FunctionRef<absl::Status(absl::Span<const Key>,
-                                                       absl::Span<const float>)>
+    const Layer& layer, absl::FunctionRef<absl::Status(std::span<const Key>,
+                                                       std::span<const float>)>
                             visit) const {
   std::vector<float> wide;
-  return layer.Scan([&](absl::Span<const Key> keys, const uint8_t* values) {
+  return layer.Scan([&](std::span<const Key> keys, const uint8_t* values) {
     if (!codec->in_place) wide.resize(keys.size() * dim);
     return visit(keys, {codec->Floats(reinterpret_cast<const float*>(values),
                                       dim, keys.size(), wide.data()),

@@ -5,6 +5,7 @@
 #include <functional>
 #include <memory>
 #include <optional>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -31,7 +32,7 @@ struct LayeredTable {
 
   // Writes the rows of `keys` at `indexes`, and leaves the others unchanged.
   // Shapes: keys [n]; values [n, dim] f32 at any alignment; found [n].
-  absl::Status Lookup(absl::Span<const Key> keys, std::vector<uint32_t> indexes,
+  absl::Status Lookup(std::span<const Key> keys, std::vector<uint32_t> indexes,
                       char* values, char* found) const;
 
   // Returns the best rows of each query, as FindBest does. An `approximate`
@@ -46,8 +47,8 @@ struct LayeredTable {
   // Visits the rows of one of its layers as f32.
   absl::Status ScanLayer(
       const Layer& layer,
-      absl::FunctionRef<absl::Status(absl::Span<const Key> keys,
-                                     absl::Span<const float> values)>
+      absl::FunctionRef<absl::Status(std::span<const Key> keys,
+                                     std::span<const float> values)>
           visit) const;
 
   std::string name;

@@ -7,6 +7,7 @@
 #include <bit>
 #include <cstdlib>
 #include <cstring>
+#include <span>
 #include <utility>
 
 #include "common/base/random.h"
@@ -74,7 +75,7 @@ class MemoryLayer final : public Layer {
     IndexRange(0, rows_);
   }
 
-  absl::Status Find(absl::Span<const Key> keys, std::vector<uint32_t>& pending,
+  absl::Status Find(std::span<const Key> keys, std::vector<uint32_t>& pending,
                     OnKey visit) const override {
     size_t kept = 0;
     std::array<Probe, kProbeBatch> probes;

@@ -4,6 +4,7 @@
 #include <cstring>
 #include <deque>
 #include <numeric>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -300,7 +301,7 @@ std::vector<ServingStatus> Replicas::FetchStatus(
     singles.emplace_back(std::vector{addresses[i]}, set_->tls());
     calls[i] = {&singles.back(), &request, &replies[i]};
   }
-  serving::CallReplicas("DescribeReplica", absl::MakeSpan(calls),
+  serving::CallReplicas("DescribeReplica", std::span(calls),
                         {.timeout = TimeoutOf(options_, options),
                          .repeats = false,
                          .cancelled = options.cancelled})

@@ -1,6 +1,7 @@
 // Exports one table of a snapshot, or its changes since another snapshot. The
 // first pass finds the records to export and the second streams their values.
 #include <algorithm>
+#include <span>
 
 #include "absl/container/flat_hash_map.h"
 #include "absl/strings/str_cat.h"
@@ -27,7 +28,7 @@ struct Version {
 };
 using Index = absl::flat_hash_map<uint64_t, Version>;
 
-absl::Span<const float> ValuesOf(const char* record, size_t dim) {
+std::span<const float> ValuesOf(const char* record, size_t dim) {
   return {reinterpret_cast<const float*>(record + sizeof(RecordHeader)), dim};
 }
 
@@ -71,14 +72,14 @@ std::vector<ExportedRecord> ListRecords(const Index& index) {
   for (const auto& [key, version] : index) {
     if (version.ordinal != 0) records.push_back({version.ordinal, key});
   }
-  SortByKey(absl::MakeSpan(records),
+  SortByKey(std::span(records),
             [](const ExportedRecord& record) { return record.ordinal; });
   return records;
 }
 
 // Calls `visit` for the `records`, which ListRecords has returned.
 absl::Status VisitRows(SnapshotReader& reader, const v1::ManifestTable& table,
-                       absl::Span<const ExportedRecord> records,
+                       std::span<const ExportedRecord> records,
                        absl::FunctionRef<absl::Status(const char*)> visit) {
   std::vector<Chunk> chunks = AllChunks(table);
   std::erase_if(chunks, [](const Chunk& chunk) {
@@ -91,7 +92,7 @@ absl::Status VisitRows(SnapshotReader& reader, const v1::ManifestTable& table,
     if (records.empty() || records.front().ordinal != ordinal) {
       return absl::OkStatus();
     }
-    records.remove_prefix(1);
+    records = records.subspan(1);
     return visit(record);
   });
 }

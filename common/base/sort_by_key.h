@@ -6,9 +6,9 @@
 #include <array>
 #include <bit>
 #include <cstddef>
+#include <span>
 #include <utility>
 
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 
 namespace paramo {
@@ -17,7 +17,7 @@ namespace paramo {
 // Cost: a few passes for each factor of 256 in the number of hashed keys.
 template <typename Item, typename KeyOf>
 // NOLINTNEXTLINE(misc-no-recursion): each level takes at least four bits
-void SortByKey(absl::Span<Item> items, KeyOf key_of) {
+void SortByKey(std::span<Item> items, KeyOf key_of) {
   const auto before = [&](const Item& a, const Item& b) {
     return key_of(a) < key_of(b);
   };
@@ -51,7 +51,7 @@ void SortByKey(absl::Span<Item> items, KeyOf key_of) {
 // Sorts the keys and removes duplicates.
 template <typename Keys>
 void SortDistinct(Keys& keys) {
-  SortByKey(absl::MakeSpan(keys), [](Key key) { return key; });
+  SortByKey(std::span(keys), [](Key key) { return key; });
   keys.erase(std::unique(keys.begin(), keys.end()), keys.end());
 }
 

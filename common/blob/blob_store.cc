@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <span>
 
 #include "absl/strings/ascii.h"
 #include "absl/strings/match.h"
@@ -90,7 +91,7 @@ absl::StatusOr<std::string> BlobStore::Get(const std::string& key,
         UrlOf(key), " has ", size, " bytes; the limit is ", bytes_max));
   }
   std::string bytes(size, '\0');
-  PARAMO_RETURN_IF_ERROR(Read(key, 0, absl::MakeSpan(bytes)));
+  PARAMO_RETURN_IF_ERROR(Read(key, 0, std::span(bytes)));
   return bytes;
 }
 

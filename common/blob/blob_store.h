@@ -3,13 +3,13 @@
 
 #include <cstdint>
 #include <memory>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 
 namespace paramo {
 
@@ -55,7 +55,7 @@ class BlobStore {
   virtual absl::StatusOr<uint64_t> Size(const std::string& key) = 0;
   // Fills `out`. Errors: OUT_OF_RANGE if the blob ends first.
   virtual absl::Status Read(const std::string& key, uint64_t offset,
-                            absl::Span<char> out) = 0;
+                            std::span<char> out) = 0;
   // As List, but also returns the files whose names are not valid keys.
   virtual absl::StatusOr<std::vector<BlobInfo>> ListAll(
       const std::string& folder) = 0;

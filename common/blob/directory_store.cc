@@ -8,6 +8,7 @@
 #include <cerrno>
 #include <cstdio>
 #include <filesystem>
+#include <span>
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
@@ -171,7 +172,7 @@ class DirectoryStore final : public BlobStore {
   }
 
   absl::Status Read(const std::string& key, uint64_t offset,
-                    absl::Span<char> out) override {
+                    std::span<char> out) override {
     PARAMO_ASSIGN_OR_RETURN(const Descriptor folder, OpenParent(key));
     PARAMO_RETURN_IF_ERROR(RegularFileSize(folder, key).status());
     const std::string path = UrlOf(key);
@@ -187,7 +188,7 @@ class DirectoryStore final : public BlobStore {
         return absl::OutOfRangeError(
             absl::StrCat(path, " has no data at offset ", offset));
       }
-      out.remove_prefix(got);
+      out = out.subspan(got);
       offset += got;
     }
     return absl::OkStatus();

@@ -5,6 +5,7 @@
 #include <ctime>
 #include <optional>
 #include <set>
+#include <span>
 #include <string>
 #include <thread>
 #include <type_traits>
@@ -164,10 +165,10 @@ class InterruptibleStore final : public BlobStore {
   }
 
   absl::Status Read(const std::string& key, uint64_t offset,
-                    absl::Span<char> out) override {
+                    std::span<char> out) override {
     const auto bytes = std::make_shared<std::string>(out.size(), '\0');
     PARAMO_RETURN_IF_ERROR(Run([store = store_, key, offset, bytes] {
-      return store->Read(key, offset, absl::MakeSpan(*bytes));
+      return store->Read(key, offset, std::span(*bytes));
     }));
     bytes->copy(out.data(), out.size());
     return absl::OkStatus();

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <pugixml.hpp>
+#include <span>
 #include <utility>
 
 #include "absl/strings/numbers.h"
@@ -159,7 +160,7 @@ class S3Store final : public BlobStore {
   }
 
   absl::Status Read(const std::string& key, uint64_t offset,
-                    absl::Span<char> out) override {
+                    std::span<char> out) override {
     if (out.empty()) return Size(key).status();
     const std::string range =
         absl::StrCat("bytes=", offset, "-", offset + out.size() - 1);

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <cstring>
+#include <span>
 #include <utility>
 #include <vector>
 
@@ -54,7 +55,7 @@ FeatureScaler::FeatureScaler(const ExampleFormat& format)
   for (size_t i = 0; i < logarithms_.size(); ++i) logarithms_[i] = SignedLog(i);
 }
 
-void FeatureScaler::Observe(absl::Span<const Feature> features) {
+void FeatureScaler::Observe(std::span<const Feature> features) {
   if (!observes_features()) return;
   for (const Feature& feature : features) {
     if (feature.field >= numeric_fields_) continue;
@@ -181,7 +182,7 @@ std::optional<Standardizer> FeatureScaler::ObservedLabel() const {
   return Observed(kLabelMomentsKey);
 }
 
-void FeatureScaler::AppendScaled(absl::Span<const Feature> features,
+void FeatureScaler::AppendScaled(std::span<const Feature> features,
                                  SparseFeatures& out) const {
   size_t at = out.keys.size();
   out.Resize(at + features.size());

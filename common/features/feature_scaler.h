@@ -4,13 +4,13 @@
 
 #include <cstdint>
 #include <optional>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/container/flat_hash_map.h"
 #include "absl/status/status.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/features/batch.h"
 #include "common/features/column_profile.h"
 #include "common/features/example.h"
@@ -30,7 +30,7 @@ class FeatureScaler {
   }
 
   // Add a training example, and the label of a regression, to the statistics.
-  void Observe(absl::Span<const Feature> features);
+  void Observe(std::span<const Feature> features);
   void ObserveLabel(double label);
   // Adds the weight of a classifier's training example.
   void ObserveWeight(bool is_positive, double weight);
@@ -79,7 +79,7 @@ class FeatureScaler {
   void ScaleExample(size_t example, SparseFeatures& sparse) const;
 
   // Appends one such example to `out`.
-  void AppendScaled(absl::Span<const Feature> features,
+  void AppendScaled(std::span<const Feature> features,
                     SparseFeatures& out) const;
 
  private:

@@ -5,6 +5,7 @@
 #include <functional>
 #include <map>
 #include <set>
+#include <span>
 #include <utility>
 
 #include "absl/functional/function_ref.h"
@@ -599,7 +600,7 @@ std::vector<Finding> Problems(std::vector<Finding> findings) {
   return findings;
 }
 
-Verdict WorstVerdict(absl::Span<const Finding> findings) {
+Verdict WorstVerdict(std::span<const Finding> findings) {
   Verdict worst = Verdict::kGood;
   for (const Finding& finding : findings) {
     worst = std::max(worst, finding.verdict);

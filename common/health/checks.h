@@ -4,10 +4,10 @@
 #pragma once
 
 #include <optional>
+#include <span>
 #include <string>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/health/observation.h"
 
 namespace paramo::health {
@@ -41,6 +41,6 @@ std::vector<Finding> RunChecks(const Observation& observation);
 // Returns the findings that are not good, the worst first.
 std::vector<Finding> Problems(std::vector<Finding> findings);
 
-Verdict WorstVerdict(absl::Span<const Finding> findings);
+Verdict WorstVerdict(std::span<const Finding> findings);
 
 }  // namespace paramo::health

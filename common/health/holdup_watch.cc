@@ -1,6 +1,7 @@
 #include "common/health/holdup_watch.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -160,7 +161,7 @@ bool HoldupWatch::is_alarming() const {
 }
 
 void HoldupWatch::Observe(const v1::JobReport& job,
-                          absl::Span<const Clocks> clocks, absl::Duration now) {
+                          std::span<const Clocks> clocks, absl::Duration now) {
   observed_at_ = now;
   std::vector<Member> members;
   std::vector<double> own_ms;

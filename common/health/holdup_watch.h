@@ -7,11 +7,11 @@
 #include <memory>
 #include <optional>
 #include <set>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/time/time.h"
-#include "absl/types/span.h"
 
 namespace paramo {
 namespace v1 {
@@ -46,7 +46,7 @@ class HoldupWatch {
   bool IsDue(absl::Duration now) const { return now >= observed_at_ + kPeriod; }
 
   // Reads the workers of `job`. `clocks` has an entry for each, or is empty.
-  void Observe(const v1::JobReport& job, absl::Span<const Clocks> clocks,
+  void Observe(const v1::JobReport& job, std::span<const Clocks> clocks,
                absl::Duration now);
 
   const v1::JobHoldup& holdup() const { return *holdup_; }

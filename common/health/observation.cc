@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <functional>
+#include <span>
 
 #include "absl/strings/ascii.h"
 #include "absl/strings/str_cat.h"
@@ -68,7 +69,7 @@ std::map<std::string, double> MetricsByLabel(const Process& process,
   return values;
 }
 
-const Process* FindServer(absl::Span<const Process> processes,
+const Process* FindServer(std::span<const Process> processes,
                           const v1::Server& server) {
   if (server.status() != v1::SERVER_STATUS_UP) return nullptr;
   const auto found =

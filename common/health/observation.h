@@ -4,12 +4,12 @@
 
 #include <cstdint>
 #include <map>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/status/status.h"
 #include "absl/time/time.h"
-#include "absl/types/span.h"
 
 namespace paramo {
 namespace v1 {
@@ -59,7 +59,7 @@ std::map<std::string, double> MetricsByLabel(const Process& process,
                                              const std::string& prefix);
 
 // Null if the server is down or was not asked.
-const Process* FindServer(absl::Span<const Process> processes,
+const Process* FindServer(std::span<const Process> processes,
                           const v1::Server& server);
 
 // False for a standby, and for a leader whose store is lost or stale.

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <numeric>
+#include <span>
 #include <utility>
 #include <vector>
 
@@ -182,7 +183,7 @@ std::string Outage::Describe() const {
 }
 
 std::optional<Outage> ExplainOutage(const v1::ClusterState& state,
-                                    absl::Span<const ShardId> shards) {
+                                    std::span<const ShardId> shards) {
   const std::vector<v1::ShardHealth> health = ComputeShardHealth(state);
   std::optional<Outage> first;
   for (const ShardId id : shards) {

@@ -4,9 +4,9 @@
 
 #include <cstdint>
 #include <optional>
+#include <span>
 #include <string>
 
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 
 namespace paramo::v1 {
@@ -51,7 +51,7 @@ inline constexpr char kDamageAdvice[] =
 // Returns nothing if the state shows that all of them take pushes.
 // Cost: O(all shards).
 std::optional<Outage> ExplainOutage(const v1::ClusterState& state,
-                                    absl::Span<const ShardId> shards);
+                                    std::span<const ShardId> shards);
 // Likewise for all shards.
 std::optional<Outage> ExplainOutage(const v1::ClusterState& state);
 

@@ -7,6 +7,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
+#include "common/base/slice.h"
 #include "common/health/shard_health.h"
 #include "common/routing/losses.h"
 #include "paramo/v1/monitor.pb.h"
@@ -24,7 +25,7 @@ Result GoodIfRecorded(const Observation& seen, const char* found) {
 
 size_t CountLosses(const v1::ClusterState& state) {
   return std::ranges::count_if(state.losses(), [&](const v1::DataLoss& loss) {
-    return !ListTableNames(state, loss.tables()).empty();
+    return !ListTableNames(state, SpanOf(loss.tables())).empty();
   });
 }
 
@@ -65,10 +66,10 @@ Result CheckLosses(const Observation& seen) {
   std::string newest;
   std::set<std::string> to_erase;
   for (const v1::DataLoss& loss : seen.state.losses()) {
-    const Names tables = ListTableNames(seen.state, loss.tables());
+    const Names tables = ListTableNames(seen.state, SpanOf(loss.tables()));
     if (!tables.empty()) newest = SummarizeLoss(loss, tables);
     const Names erased =
-        ListTableNames(seen.state, loss.tables_to_erase_again());
+        ListTableNames(seen.state, SpanOf(loss.tables_to_erase_again()));
     to_erase.insert(erased.begin(), erased.end());
   }
   if (newest.empty()) return GoodIfRecorded(seen, "none is unacknowledged");

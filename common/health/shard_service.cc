@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <set>
+#include <span>
 
 #include "common/health/shard_health.h"
 #include "paramo/v1/monitor.pb.h"
@@ -25,7 +26,7 @@ bool HasUnheard(const Process& leader) {
 }
 
 Answers CollectAnswers(const v1::ClusterState& state,
-                       absl::Span<const Process> processes) {
+                       std::span<const Process> processes) {
   Answers answers;
   // The moves of a leader that has yet to hear from a server prove nothing.
   const auto leader = std::ranges::find_if(processes, IsServingCoordinator);
@@ -98,7 +99,7 @@ const char* ShardServiceName(ShardService service) {
 }
 
 bool IsInDoubt(const v1::ClusterState& state,
-               absl::Span<const Process> processes) {
+               std::span<const Process> processes) {
   const auto leader = std::ranges::find_if(processes, IsServingCoordinator);
   return leader == processes.end() ||
          MetricOf(*leader, "paramo_coordinator_state_version") >
@@ -107,7 +108,7 @@ bool IsInDoubt(const v1::ClusterState& state,
 }
 
 std::vector<ShardService> ObserveShards(const v1::ClusterState& state,
-                                        absl::Span<const Process> processes) {
+                                        std::span<const Process> processes) {
   const std::vector<v1::ShardHealth> health = ComputeShardHealth(state);
   const Answers answers = CollectAnswers(state, processes);
   const bool is_in_doubt = IsInDoubt(state, processes);
@@ -125,7 +126,7 @@ std::vector<ShardService> ObserveShards(const v1::ClusterState& state,
 }
 
 std::vector<ShardId> ListUnconfirmed(const v1::ClusterState& state,
-                                     absl::Span<const Process> processes) {
+                                     std::span<const Process> processes) {
   const Answers answers = CollectAnswers(state, processes);
   const std::vector<v1::ShardHealth> health = ComputeShardHealth(state);
   std::vector<ShardId> shards;

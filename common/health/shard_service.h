@@ -2,9 +2,9 @@
 // do, and the servers' own answers correct that during an outage.
 #pragma once
 
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/health/observation.h"
 
@@ -33,15 +33,15 @@ const char* ShardServiceName(ShardService service);
 // may if no coordinator among `processes` leads, if the leader has a newer
 // state or has yet to hear from a server, and while most servers are down.
 bool IsInDoubt(const v1::ClusterState& state,
-               absl::Span<const Process> processes);
+               std::span<const Process> processes);
 
 // By shard id. The state is believed for servers that are not in `processes`.
 std::vector<ShardService> ObserveShards(const v1::ClusterState& state,
-                                        absl::Span<const Process> processes);
+                                        std::span<const Process> processes);
 
 // The shards that lack a primary, or that no server among `processes` reports
 // as served. Unlike ObserveShards, this excuses no handover.
 std::vector<ShardId> ListUnconfirmed(const v1::ClusterState& state,
-                                     absl::Span<const Process> processes);
+                                     std::span<const Process> processes);
 
 }  // namespace paramo::health

@@ -4,6 +4,7 @@
 #include <bit>
 #include <cmath>
 #include <numeric>
+#include <span>
 #include <utility>
 
 #include "common/base/check.h"
@@ -22,7 +23,7 @@ constexpr size_t kLinearPieceExamples = 1024;
 constexpr uint64_t kGoldenRatio = 0x9e3779b97f4a7c15;
 
 // Sets `firsts` [keys] to the index of each key's first occurrence.
-void FindFirstOccurrences(absl::Span<const uint64_t> keys, uint32_t* firsts) {
+void FindFirstOccurrences(std::span<const uint64_t> keys, uint32_t* firsts) {
   // A hash table of indices with linear probing, at most two thirds full.
   const int bits = std::bit_width(keys.size() + keys.size() / 2 + 1);
   std::vector<uint32_t> slots(size_t{1} << bits, UINT32_MAX);
@@ -44,8 +45,7 @@ void FindFirstOccurrences(absl::Span<const uint64_t> keys, uint32_t* firsts) {
 // Sets `distinct` to the keys in the order of their first occurrence, and
 // `places` [keys] to each key's index in `distinct`. Counting in a second pass
 // lets the processor overlap the lookups of the first.
-void NumberKeys(absl::Span<const uint64_t> keys,
-                std::vector<uint64_t>& distinct,
+void NumberKeys(std::span<const uint64_t> keys, std::vector<uint64_t>& distinct,
                 std::vector<uint32_t>& places) {
   places.resize(keys.size());
   FindFirstOccurrences(keys, places.data());
@@ -80,13 +80,13 @@ class CpuFeatureModel final : public FeatureModel {
   double Gradients(const FeatureBatch& batch, const SparseStep& step,
                    ConstRows rows, MutableRows gradients) override {
     slopes_.resize(batch.size());
-    ShallowScores(batch, step, rows, absl::MakeSpan(slopes_));
+    ShallowScores(batch, step, rows, std::span(slopes_));
     if (interactions_ != nullptr) {
-      interactions_->AddDeepPart(batch, step, rows, absl::MakeSpan(slopes_));
+      interactions_->AddDeepPart(batch, step, rows, std::span(slopes_));
     }
     const KeyRowLayout layout(gradients, dim_);
-    absl::Span<float> weights = gradients[kWeightTable];
-    if (layout.is_joined) weights = absl::MakeSpan(adjacent_);
+    std::span<float> weights = gradients[kWeightTable];
+    if (layout.is_joined) weights = std::span(adjacent_);
     std::fill(weights.begin(), weights.end(), 0.0f);
     gradients[kBiasTable][0] = 0;
     const float share = 1.0f / static_cast<float>(batch.size());
@@ -119,7 +119,7 @@ class CpuFeatureModel final : public FeatureModel {
   }
 
   void Scores(const FeatureBatch& batch, const SparseStep& step, ConstRows rows,
-              absl::Span<float> scores) override {
+              std::span<float> scores) override {
     ShallowScores(batch, step, rows, scores);
     if (interactions_ != nullptr) {
       interactions_->AddDeepPartByExample(batch, step, rows, scores);
@@ -144,7 +144,7 @@ class CpuFeatureModel final : public FeatureModel {
 
   // Everything but the MLP.
   void ShallowScores(const FeatureBatch& batch, const SparseStep& step,
-                     ConstRows rows, absl::Span<float> scores) {
+                     ConstRows rows, std::span<float> scores) {
     PARAMO_CHECK(step.terms.size() == batch.keys.size());
     const float* weights = CollectWeights(step, rows);
     const auto score_range = [&](size_t begin, size_t end) {

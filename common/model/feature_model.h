@@ -5,9 +5,9 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/model/gradient_listener.h"
 #include "common/model/model_kind.h"
 #include "common/model/sparse_tables.h"
@@ -20,13 +20,13 @@ class Compute;
 // At least one example. Example e has the features [offsets[e],
 // offsets[e + 1]), in any order and possibly none.
 struct FeatureBatch {
-  absl::Span<const uint64_t> offsets;    // [examples + 1], starting at 0
-  absl::Span<const uint64_t> keys;       // [features]
-  absl::Span<const float> values;        // [features]; 1 for a category
-  absl::Span<const uint32_t> fields;     // [features]; empty means all are 0
-  absl::Span<const int32_t> labels;      // [examples], 0 or 1; unused by Scores
-  absl::Span<const float> targets = {};  // [examples] instead, for regression
-  absl::Span<const float> weights = {};  // [examples]; empty means all are 1
+  std::span<const uint64_t> offsets;    // [examples + 1], starting at 0
+  std::span<const uint64_t> keys;       // [features]
+  std::span<const float> values;        // [features]; 1 for a category
+  std::span<const uint32_t> fields;     // [features]; empty means all are 0
+  std::span<const int32_t> labels;      // [examples], 0 or 1; unused by Scores
+  std::span<const float> targets = {};  // [examples] instead, for regression
+  std::span<const float> weights = {};  // [examples]; empty means all are 1
 
   size_t size() const { return offsets.size() - 1; }
 };
@@ -84,7 +84,7 @@ class FeatureModel {
 
   // Writes the logit of each example. Shapes: scores [batch.size()].
   virtual void Scores(const FeatureBatch& batch, const SparseStep& step,
-                      ConstRows rows, absl::Span<float> scores) = 0;
+                      ConstRows rows, std::span<float> scores) = 0;
 
   virtual void SetGradientListener(GradientListener listener) = 0;
 };

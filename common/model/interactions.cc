@@ -1,6 +1,7 @@
 #include "common/model/interactions.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "common/base/check.h"
@@ -36,7 +37,7 @@ Interactions::Interactions(const FeatureModelOptions& options,
 }
 
 void Interactions::AddPairs(const FeatureBatch& batch, const SparseStep& step,
-                            ConstRows rows, absl::Span<float> scores) {
+                            ConstRows rows, std::span<float> scores) {
   sums_.Resize(batch.size() * dim_);
   const StridedRows<const float> embeddings = EmbeddingsOf(rows, dim_);
   threads_.ForRanges(batch.size(), kPieceExamples, [&](size_t e, size_t end) {
@@ -90,7 +91,7 @@ void Interactions::Pool(const FeatureBatch& batch, const SparseStep& step,
 
 void Interactions::AddDeepPart(const FeatureBatch& batch,
                                const SparseStep& step, ConstRows rows,
-                               absl::Span<float> scores) {
+                               std::span<float> scores) {
   is_keyed_ = first_layer_ && first_layer_->TryPlan(batch, step);
   if (is_keyed_) {
     hidden_ = first_layer_->Forward(batch, step, rows);
@@ -113,7 +114,7 @@ void Interactions::AddDeepPart(const FeatureBatch& batch,
 
 void Interactions::AddDeepPartByExample(const FeatureBatch& batch,
                                         const SparseStep& step, ConstRows rows,
-                                        absl::Span<float> scores) const {
+                                        std::span<float> scores) const {
   const size_t width = fields_ * dim_;
   threads_.ForRanges(scores.size(), kPieceExamples, [&](size_t e, size_t end) {
     std::vector<float> in;
@@ -142,7 +143,7 @@ void Interactions::AddDeepPartByExample(const FeatureBatch& batch,
 
 void Interactions::LayerGradients(const FeatureBatch& batch,
                                   const SparseStep& step, ConstRows rows,
-                                  absl::Span<const float> slopes,
+                                  std::span<const float> slopes,
                                   MutableRows gradients,
                                   const GradientListener& listener) {
   uses_.Group(batch, step);
@@ -155,7 +156,7 @@ void Interactions::LayerGradients(const FeatureBatch& batch,
     return all_layers_->Backward(rows.subspan(first), gradients.subspan(first),
                                  pooled_.data(), notify);
   }
-  const absl::Span<float> bias = gradients[kFirstLayerTable + 1];
+  const std::span<float> bias = gradients[kFirstLayerTable + 1];
   deltas_.Resize(batch.size() * bias.size());
   later_layers_->Backward(rows.subspan(first), gradients.subspan(first),
                           deltas_.data(), notify);
@@ -170,7 +171,7 @@ void Interactions::LayerGradients(const FeatureBatch& batch,
 // A few keys occur in every example, so the pieces are ranges of uses. A key
 // belongs to the piece that has the key's first use.
 void Interactions::EmbeddingGradients(ConstRows rows,
-                                      absl::Span<const float> slopes,
+                                      std::span<const float> slopes,
                                       MutableRows gradients) const {
   const StridedRows<const float> embeddings = EmbeddingsOf(rows, dim_);
   const StridedRows<float> out = EmbeddingsOf(gradients, dim_);

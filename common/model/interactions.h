@@ -4,6 +4,7 @@
 #include <cstddef>
 #include <memory>
 #include <optional>
+#include <span>
 #include <vector>
 
 #include "common/model/aligned_floats.h"
@@ -27,22 +28,22 @@ class Interactions {
 
   // Adds the factorization machine's sum over pairs of features.
   void AddPairs(const FeatureBatch& batch, const SparseStep& step,
-                ConstRows rows, absl::Span<float> scores);
+                ConstRows rows, std::span<float> scores);
 
   // Adds the output of the MLP.
   void AddDeepPart(const FeatureBatch& batch, const SparseStep& step,
-                   ConstRows rows, absl::Span<float> scores);
+                   ConstRows rows, std::span<float> scores);
   // Replaces AddDeepPart for prediction, where equal examples must get equal
   // scores. The rounding of a BLAS product depends on a row's place.
   void AddDeepPartByExample(const FeatureBatch& batch, const SparseStep& step,
-                            ConstRows rows, absl::Span<float> scores) const;
+                            ConstRows rows, std::span<float> scores) const;
 
   // Together, these overwrite the gradients of the layers and the embeddings.
   // `slopes` is the gradient of the scores.
   void LayerGradients(const FeatureBatch& batch, const SparseStep& step,
-                      ConstRows rows, absl::Span<const float> slopes,
+                      ConstRows rows, std::span<const float> slopes,
                       MutableRows gradients, const GradientListener& listener);
-  void EmbeddingGradients(ConstRows rows, absl::Span<const float> slopes,
+  void EmbeddingGradients(ConstRows rows, std::span<const float> slopes,
                           MutableRows gradients) const;
 
  private:

@@ -5,6 +5,7 @@
 #include <cstring>
 #include <functional>
 #include <memory>
+#include <span>
 #include <utility>
 
 #include "absl/container/flat_hash_set.h"
@@ -55,7 +56,7 @@ class JoinedReader {
     std::vector<uint64_t> doubtful;
     std::vector<size_t> places;
     for (size_t k = 0; k < keys.size(); ++k) {
-      const auto row = absl::MakeSpan(rows).subspan(k * (dim_ + 1), dim_ + 1);
+      const auto row = std::span(rows).subspan(k * (dim_ + 1), dim_ + 1);
       if (!std::ranges::all_of(row, is_small)) continue;
       doubtful.push_back(keys[k]);
       places.push_back(k);
@@ -92,7 +93,7 @@ std::vector<SparseTable> JoinTables(std::vector<SparseTable> tables) {
   return tables;
 }
 
-void SplitRows(absl::Span<const float> joined, size_t dim,
+void SplitRows(std::span<const float> joined, size_t dim,
                std::vector<float>& weights, std::vector<float>& embeddings) {
   weights.resize(joined.size() / (dim + 1));
   embeddings.resize(weights.size() * dim);
@@ -103,8 +104,8 @@ void SplitRows(absl::Span<const float> joined, size_t dim,
   }
 }
 
-void JoinRows(absl::Span<const float> weights,
-              absl::Span<const float> embeddings, absl::Span<float> joined) {
+void JoinRows(std::span<const float> weights, std::span<const float> embeddings,
+              std::span<float> joined) {
   PARAMO_CHECK(joined.size() == weights.size() + embeddings.size());
   if (weights.empty()) return;
   const size_t dim = embeddings.size() / weights.size();

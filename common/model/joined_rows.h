@@ -4,9 +4,9 @@
 #pragma once
 
 #include <cstddef>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/model/feature_model.h"
 #include "common/model/sparse_tables.h"
 
@@ -27,10 +27,10 @@ std::vector<SparseTable> JoinTables(std::vector<SparseTable> tables);
 
 // Both functions overwrite their results.
 // Shapes: joined [n, dim + 1]; weights [n]; embeddings [n, dim].
-void SplitRows(absl::Span<const float> joined, size_t dim,
+void SplitRows(std::span<const float> joined, size_t dim,
                std::vector<float>& weights, std::vector<float>& embeddings);
-void JoinRows(absl::Span<const float> weights,
-              absl::Span<const float> embeddings, absl::Span<float> joined);
+void JoinRows(std::span<const float> weights, std::span<const float> embeddings,
+              std::span<float> joined);
 
 // Presents the rows of JoinTables(`tables`) as rows of `tables`. A key without
 // a row gets the weight zero, as it does with two tables. Threads: one.

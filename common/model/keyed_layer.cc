@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <numeric>
+#include <span>
 
 #include "common/base/check.h"
 #include "common/model/small_product.h"
@@ -178,7 +179,7 @@ void KeyedLayer::BackwardOfField(size_t field, const UsesByKey& uses,
   }
 }
 
-void KeyedLayer::SumDeltas(absl::Span<const UsesByKey::Use> uses,
+void KeyedLayer::SumDeltas(std::span<const UsesByKey::Use> uses,
                            const float* deltas, float* out) const {
   ForVectorGroups<kSumVectors>(0, width_, [&]<class Group>(size_t j) {
     Group sum = Group::Zero();

@@ -11,10 +11,10 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
-#include "absl/types/span.h"
 #include "common/model/aligned_floats.h"
 #include "common/model/feature_model.h"
 #include "common/model/uses_by_key.h"
@@ -51,7 +51,7 @@ class KeyedLayer {
                       float* out) const;
   void BackwardOfField(size_t field, const UsesByKey& uses, ConstRows rows,
                        const float* deltas, MutableRows gradients) const;
-  void SumDeltas(absl::Span<const UsesByKey::Use> uses, const float* deltas,
+  void SumDeltas(std::span<const UsesByKey::Use> uses, const float* deltas,
                  float* out) const;
 
   const size_t dim_;

@@ -2,11 +2,11 @@
 #pragma once
 
 #include <algorithm>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/model/sparse_tables.h"
 
 namespace paramo {
@@ -20,7 +20,7 @@ struct ModelKind {
   const char* name = "";
   ModelInput input = ModelInput::kFeatures;
   // The keys of the job file's `model` map that give the model's size.
-  absl::Span<const absl::string_view> options = {};
+  std::span<const absl::string_view> options = {};
   bool has_embeddings = false;  // sparse rows of several values
   bool has_layers = false;      // dense layers
   // Set for ModelInput::kFeatures. The data decides the tables of other kinds.

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <span>
 
 #include "absl/container/flat_hash_set.h"
 #include "common/base/status.h"
@@ -52,7 +53,7 @@ absl::StatusOr<std::vector<float>> ExampleScorer::Score(
     const Batch& batch, const SparseStep& step, const OnUnseen& on_unseen) {
   const FeatureBatch view = FeatureBatchOf(batch);
   std::vector<std::vector<float>> values(step.parts.size());
-  std::vector<absl::Span<const float>> rows = rows_.constant;
+  std::vector<std::span<const float>> rows = rows_.constant;
   rows.resize(values.size());
   for (size_t t = 0; t < values.size(); ++t) {
     if (!rows[t].empty()) continue;
@@ -76,7 +77,7 @@ absl::StatusOr<std::vector<float>> ExampleScorer::Score(
   }
 
   std::vector<float> outputs(batch.size);
-  model_.Scores(view, step, rows, absl::MakeSpan(outputs));
+  model_.Scores(view, step, rows, std::span(outputs));
   for (float& output : outputs) {
     if (std::isnan(output)) {
       return absl::OutOfRangeError(

@@ -6,8 +6,6 @@
 #include <utility>
 #include <vector>
 
-#include "absl/types/span.h"
-
 namespace paramo {
 
 // The loss of a score, and its derivative by the score.

@@ -5,11 +5,11 @@
 #include <cstdint>
 #include <functional>
 #include <optional>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 
 namespace paramo {
 
@@ -40,8 +40,8 @@ struct SparseStep {
 
 // One buffer per table: the rows of a step [rows, dim] in its order, or all
 // rows of the table [keys, dim].
-using ConstRows = absl::Span<const absl::Span<const float>>;
-using MutableRows = absl::Span<const absl::Span<float>>;
+using ConstRows = std::span<const std::span<const float>>;
+using MutableRows = std::span<const std::span<float>>;
 
 // Returns the current rows [keys, dim] of a table.
 using RowSource = std::function<absl::StatusOr<std::vector<float>>(
@@ -56,7 +56,7 @@ struct TrainedRows {
       const std::vector<uint64_t>& keys)>
       existing = {};
   // By table, the values of dense tables that ExampleScorer need not fetch.
-  std::vector<absl::Span<const float>> constant = {};
+  std::vector<std::span<const float>> constant = {};
 };
 
 }  // namespace paramo

@@ -9,8 +9,8 @@
 #pragma once
 
 #include <cstddef>
+#include <span>
 
-#include "absl/types/span.h"
 #include "common/model/feature_model.h"
 
 namespace paramo {
@@ -25,7 +25,7 @@ struct RowStride {
 struct KeyRowLayout {
   // `dim` is the width of an embedding, or 0 for a model without embeddings.
   template <typename Float>
-  KeyRowLayout(absl::Span<const absl::Span<Float>> tables, size_t dim)
+  KeyRowLayout(std::span<const std::span<Float>> tables, size_t dim)
       : is_joined(dim > 0 && tables[kEmbeddingTable].empty()),
         weights(is_joined ? RowStride{kWeightTable, dim, dim + 1}
                           : RowStride{kWeightTable, 0, 1}),
@@ -41,7 +41,7 @@ struct KeyRowLayout {
 template <typename Float>
 class StridedRows {
  public:
-  StridedRows(absl::Span<const absl::Span<Float>> tables, RowStride layout)
+  StridedRows(std::span<const std::span<Float>> tables, RowStride layout)
       : values_(tables[layout.table].data()),
         first_(layout.first),
         stride_(layout.stride) {}
@@ -57,7 +57,7 @@ class StridedRows {
 };
 
 template <typename Float>
-StridedRows<Float> EmbeddingsOf(absl::Span<const absl::Span<Float>> tables,
+StridedRows<Float> EmbeddingsOf(std::span<const std::span<Float>> tables,
                                 size_t dim) {
   return {tables, KeyRowLayout(tables, dim).embeddings};
 }

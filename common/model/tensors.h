@@ -3,10 +3,9 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <string>
 #include <vector>
-
-#include "absl/types/span.h"
 
 namespace paramo {
 
@@ -24,7 +23,7 @@ struct TensorInfo {
 };
 
 // One buffer per tensor, in the model's order.
-using ConstTensors = absl::Span<const absl::Span<const float>>;
-using Tensors = absl::Span<const absl::Span<float>>;
+using ConstTensors = std::span<const std::span<const float>>;
+using Tensors = std::span<const std::span<float>>;
 
 }  // namespace paramo

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <span>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
@@ -55,7 +56,7 @@ std::string UnseenValues::Describe() const {
 }
 
 std::vector<std::string> UnseenValues::Warnings(
-    absl::Span<const float> expected) const {
+    std::span<const float> expected) const {
   std::vector<std::string> warnings;
   for (size_t f = 0; f < fields_.size(); ++f) {
     const Field& field = fields_[f];

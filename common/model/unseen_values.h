@@ -2,10 +2,10 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <string>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/features/example.h"
 
 namespace paramo {
@@ -36,7 +36,7 @@ class UnseenValues {
 
   // Returns a message for each field whose share is far above `expected`, which
   // is the Shares() of held-out data, or empty if they are unknown.
-  std::vector<std::string> Warnings(absl::Span<const float> expected) const;
+  std::vector<std::string> Warnings(std::span<const float> expected) const;
 
  private:
   struct Field {

@@ -3,9 +3,9 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/model/feature_model.h"
 
 namespace paramo {
@@ -24,7 +24,7 @@ class UsesByKey {
 
   size_t size() const { return uses_.size(); }
   // In the order of the batch.
-  absl::Span<const Use> Of(size_t key) const {
+  std::span<const Use> Of(size_t key) const {
     return {uses_.data() + starts_[key], starts_[key + 1] - starts_[key]};
   }
   // Returns the first key that has at least `uses` uses before its own.

@@ -1,6 +1,7 @@
 #include "common/ranking/best_rows.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 namespace paramo {
@@ -14,7 +15,7 @@ void BestRows::Add(ScoredRow row) {
   if (rows_.size() == 2 * k_) Prune();
 }
 
-absl::Span<const ScoredRow> BestRows::Sorted() {
+std::span<const ScoredRow> BestRows::Sorted() {
   Prune();
   return rows_;
 }

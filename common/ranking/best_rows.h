@@ -3,9 +3,9 @@
 
 #include <cstddef>
 #include <limits>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 
 namespace paramo {
@@ -34,7 +34,7 @@ class BestRows {
   float floor() const { return floor_; }
 
   // At most k rows, best first. Valid until the next Add. Updates floor().
-  absl::Span<const ScoredRow> Sorted();
+  std::span<const ScoredRow> Sorted();
 
  private:
   void Prune();

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <limits>
+#include <span>
 #include <utility>
 
 #include "common/base/random.h"
@@ -46,7 +47,7 @@ Centroids RunKMeans(std::vector<const float*> points, size_t dim,
 
 }  // namespace
 
-Centroids::Centroids(absl::Span<const float> values, size_t dim)
+Centroids::Centroids(std::span<const float> values, size_t dim)
     : dim_(dim),
       size_(values.size() / dim),
       tiles_(tiles::Pack(values, dim)),
@@ -77,7 +78,7 @@ uint32_t Centroids::Nearest(const float* vector) const {
       hn::GetLane(hn::MaxOfLanes(d, hn::IfThenElseZero(is_lowest, nearest))));
 }
 
-Clustering::Clustering(absl::Span<const float> sample, size_t dim,
+Clustering::Clustering(std::span<const float> sample, size_t dim,
                        size_t count) {
   std::vector<const float*> points(sample.size() / dim);
   for (size_t i = 0; i < points.size(); ++i) points[i] = &sample[i * dim];

@@ -5,9 +5,8 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <vector>
-
-#include "absl/types/span.h"
 
 namespace paramo {
 
@@ -16,7 +15,7 @@ class Centroids {
  public:
   Centroids() = default;
   // Shapes: values [n, dim], whose squared lengths are finite.
-  Centroids(absl::Span<const float> values, size_t dim);
+  Centroids(std::span<const float> values, size_t dim);
 
   // Returns the centroid that is closest to `vector` [dim]. n is at least 1.
   uint32_t Nearest(const float* vector) const;
@@ -36,7 +35,7 @@ class Clustering {
   Clustering() = default;
   // Makes about `count` clusters, of which some may stay empty.
   // Shapes: sample [n, dim] with n at least 1, and finite squared lengths.
-  Clustering(absl::Span<const float> sample, size_t dim, size_t count);
+  Clustering(std::span<const float> sample, size_t dim, size_t count);
 
   // Returns the cluster of `vector` [dim], which is below size().
   uint32_t Assign(const float* vector) const;

@@ -6,6 +6,7 @@
 #include <functional>
 #include <numeric>
 #include <queue>
+#include <span>
 #include <utility>
 
 #include "common/base/random.h"
@@ -35,13 +36,13 @@ size_t CountLists(size_t rows) {
   return 1 + rows / std::max<size_t>(64, std::sqrt(rows) / 2);
 }
 
-std::vector<float> UnitVector(absl::Span<const float> values) {
+std::vector<float> UnitVector(std::span<const float> values) {
   std::vector<float> unit(values.begin(), values.end());
-  NormaliseRow(absl::MakeSpan(unit));
+  NormaliseRow(std::span(unit));
   return unit;
 }
 
-double SquaredLength(absl::Span<const float> values) {
+double SquaredLength(std::span<const float> values) {
   double sum = 0;
   for (const double value : values) sum += value * value;
   return sum;
@@ -49,8 +50,7 @@ double SquaredLength(absl::Span<const float> values) {
 
 // Returns the position of the highest of the first `count` values in each SIMD
 // lane. `values` is padded to whole vectors.
-std::vector<uint32_t> FindLeaders(absl::Span<const float> values,
-                                  size_t count) {
+std::vector<uint32_t> FindLeaders(std::span<const float> values, size_t count) {
   const tiles::Tag d;
   const auto end = hn::Set(d, static_cast<float>(count));
   auto highest = hn::Set(d, -INFINITY);
@@ -76,7 +76,7 @@ class Scatter {
  public:
   explicit Scatter(size_t dim) : squares_(dim) {}
 
-  void Add(absl::Span<const float> difference) {
+  void Add(std::span<const float> difference) {
     for (size_t i = 0; i < difference.size(); ++i) {
       squares_[i] += double{difference[i]} * difference[i];
     }
@@ -85,7 +85,7 @@ class Scatter {
     ++rows_;
   }
 
-  void AppendVariances(absl::Span<const float> mean,
+  void AppendVariances(std::span<const float> mean,
                        std::vector<float>& variances) const {
     const double sum = std::accumulate(squares_.begin(), squares_.end(), 0.0);
     const double scale = sum > 0 ? std::sqrt(fourth_powers_ / rows_) / sum : 0;
@@ -205,10 +205,10 @@ std::optional<std::vector<Key>> ListIndex::Propose(
   return keys;
 }
 
-float ListIndex::ComputeReach(absl::Span<const float> query, float kth_score,
-                              absl::Span<const float> row) const {
+float ListIndex::ComputeReach(std::span<const float> query, float kth_score,
+                              std::span<const float> row) const {
   std::vector<float> prepared(row.begin(), row.end());
-  Prepare(absl::MakeSpan(prepared));
+  Prepare(std::span(prepared));
   const size_t list = clustering_.Assign(prepared.data());
   const std::vector<float> unit = UnitVector(query);
   double score = 0;
@@ -237,7 +237,7 @@ absl::Status ListIndex::Cluster(const SearchSource& rows) {
       --wanted;
       const float* row = &values[i * dim_];
       sample.insert(sample.end(), row, row + dim_);
-      Prepare(absl::MakeSpan(sample).last(dim_));
+      Prepare(std::span(sample).last(dim_));
     }
   }));
   if (sample.empty()) sample.resize(dim_);
@@ -251,7 +251,7 @@ absl::StatusOr<ListIndex::Division> ListIndex::Divide(
   division.lists.reserve(rows.size());
   starts_.resize(clustering_.size() + 1);
   std::vector<double> sums(clustering_.size() * dim_);
-  PARAMO_RETURN_IF_ERROR(ForEachRow(rows, [&](Key, absl::Span<float> row) {
+  PARAMO_RETURN_IF_ERROR(ForEachRow(rows, [&](Key, std::span<float> row) {
     const size_t list = clustering_.Assign(row.data());
     division.lists.push_back(list);
     ++starts_[list + 1];
@@ -275,7 +275,7 @@ absl::Status ListIndex::Fill(const SearchSource& rows,
   std::vector<size_t> ends = starts_;
   std::vector<Scatter> scatters(clustering_.size(), Scatter(dim_));
   size_t visited = 0;
-  PARAMO_RETURN_IF_ERROR(ForEachRow(rows, [&](Key key, absl::Span<float> row) {
+  PARAMO_RETURN_IF_ERROR(ForEachRow(rows, [&](Key key, std::span<float> row) {
     const size_t list = division.lists[visited++];
     const float* const mean = &division.means[list * dim_];
     for (size_t i = 0; i < row.size(); ++i) row[i] -= mean[i];
@@ -293,7 +293,7 @@ absl::Status ListIndex::Fill(const SearchSource& rows,
   return absl::OkStatus();
 }
 
-void ListIndex::Encode(size_t position, absl::Span<const float> difference) {
+void ListIndex::Encode(size_t position, std::span<const float> difference) {
   float largest = kTiny;
   for (const float x : difference) largest = std::max(largest, std::abs(x));
   steps_[position] = largest / 127;
@@ -311,24 +311,24 @@ absl::Status ListIndex::ForEachRow(const SearchSource& rows,
   return rows.VisitAll([&](auto keys, auto values) {
     for (size_t i = 0; i < keys.size(); ++i) {
       std::copy_n(&values[i * dim_], dim_, row.begin());
-      Prepare(absl::MakeSpan(row));
-      visit(keys[i], absl::MakeSpan(row));
+      Prepare(std::span(row));
+      visit(keys[i], std::span(row));
     }
   });
 }
 
-void ListIndex::Prepare(absl::Span<float> row) const {
+void ListIndex::Prepare(std::span<float> row) const {
   if (similarity_ == Similarity::kCosine) NormaliseRow(row);
   // In this order of arguments, a NaN becomes a number too.
   for (float& x : row) x = std::max(-kElementMax, std::min(kElementMax, x));
 }
 
-float ListIndex::UnitScore(absl::Span<const float> query, float score) const {
+float ListIndex::UnitScore(std::span<const float> query, float score) const {
   if (similarity_ == Similarity::kCosine) return score;
   return static_cast<float>(score / std::sqrt(SquaredLength(query)));
 }
 
-void ListIndex::ScoreLists(absl::Span<const float> query, float reach,
+void ListIndex::ScoreLists(std::span<const float> query, float reach,
                            float* scores, float* bounds) const {
   const tiles::Tag d;
   std::vector<float> squares(query.begin(), query.end());

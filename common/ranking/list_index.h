@@ -6,11 +6,11 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <span>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/ranking/clustering.h"
 #include "common/ranking/row_source.h"
@@ -30,7 +30,7 @@ namespace paramo {
 class ListIndex {
  public:
   struct Probe {
-    absl::Span<const float> query;  // [dim], finite
+    std::span<const float> query;  // [dim], finite
     size_t k = 0;
     float reach = 0;  // above 0; infinity reads every list
     float floor = 0;  // no row with a lower score is needed
@@ -53,12 +53,12 @@ class ListIndex {
 
   // Returns the least reach at which a search for `query` [dim] is sure to read
   // the list of `row` [dim], if the k-th best score is `kth_score`.
-  float ComputeReach(absl::Span<const float> query, float kth_score,
-                     absl::Span<const float> row) const;
+  float ComputeReach(std::span<const float> query, float kth_score,
+                     std::span<const float> row) const;
 
  private:
   class Candidates;
-  using OnRow = absl::FunctionRef<void(Key key, absl::Span<float> row)>;
+  using OnRow = absl::FunctionRef<void(Key key, std::span<float> row)>;
 
   ListIndex(size_t dim, Similarity similarity)
       : dim_(dim), similarity_(similarity) {}
@@ -71,16 +71,16 @@ class ListIndex {
   absl::Status Cluster(const SearchSource& rows);
   absl::StatusOr<Division> Divide(const SearchSource& rows);
   absl::Status Fill(const SearchSource& rows, const Division& division);
-  void Encode(size_t position, absl::Span<const float> difference);
+  void Encode(size_t position, std::span<const float> difference);
 
   // Passes a copy of each row that has been through Prepare.
   absl::Status ForEachRow(const SearchSource& rows, OnRow visit) const;
-  void Prepare(absl::Span<float> row) const;
+  void Prepare(std::span<float> row) const;
   // Converts a score to that of the same query with length 1.
-  float UnitScore(absl::Span<const float> query, float score) const;
+  float UnitScore(std::span<const float> query, float score) const;
   // Writes the score of each list's mean, and the bound of its rows' scores.
   // Shapes: query [dim] of length 1; scores and bounds [lists, padded].
-  void ScoreLists(absl::Span<const float> query, float reach, float* scores,
+  void ScoreLists(std::span<const float> query, float reach, float* scores,
                   float* bounds) const;
   void ReadList(size_t list, const float* query, float mean_score,
                 Candidates& candidates) const;

@@ -2,12 +2,13 @@
 
 #include <algorithm>
 #include <cmath>
+#include <span>
 
 #include "absl/strings/str_cat.h"
 
 namespace paramo {
 
-absl::Status CheckQueries(absl::Span<const float> queries, uint32_t dim,
+absl::Status CheckQueries(std::span<const float> queries, uint32_t dim,
                           size_t k) {
   if (k < 1 || k > kTopKMax) {
     return absl::InvalidArgumentError(

@@ -3,9 +3,9 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 
 #include "absl/status/status.h"
-#include "absl/types/span.h"
 
 namespace paramo {
 
@@ -17,7 +17,7 @@ inline constexpr size_t kTopKElementsMax = size_t{1} << 19;
 
 // Shapes: queries [q, dim]; q may be 0.
 // Errors: INVALID_ARGUMENT  a partial query, a NaN or an infinity, or a limit
-absl::Status CheckQueries(absl::Span<const float> queries, uint32_t dim,
+absl::Status CheckQueries(std::span<const float> queries, uint32_t dim,
                           size_t k);
 
 }  // namespace paramo

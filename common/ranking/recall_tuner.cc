@@ -5,6 +5,7 @@
 #include <cmath>
 #include <limits>
 #include <numeric>
+#include <span>
 
 #include "common/base/random.h"
 
@@ -26,7 +27,7 @@ constexpr size_t kCreditMax = 32;
 constexpr double kClearlyBad = 0.85;
 constexpr double kMissesAllowed = (1 - kRecallTarget) / 2;
 
-double SumShares(absl::Span<const double> shares) {
+double SumShares(std::span<const double> shares) {
   return std::accumulate(shares.begin(), shares.end(), 0.0);
 }
 
@@ -39,8 +40,9 @@ void RecallAverage::Add(const MeasuredRecall& recall) {
 }
 
 // The samples are spread over the request, whose queries may be sorted.
-std::vector<uint32_t> RecallTuner::ChooseSamples(
-    size_t k, absl::Span<const float> queries, size_t dim) {
+std::vector<uint32_t> RecallTuner::ChooseSamples(size_t k,
+                                                 std::span<const float> queries,
+                                                 size_t dim) {
   const size_t count = queries.size() / dim;
   std::vector<uint32_t> chosen;
   const MutexLock lock(mu_);
@@ -113,7 +115,7 @@ RecallTuner::Setting RecallTuner::setting(size_t k) const {
   return state == states_.end() ? State().setting : state->second.setting;
 }
 
-uint64_t RecallTuner::HashQuery(absl::Span<const float> query) {
+uint64_t RecallTuner::HashQuery(std::span<const float> query) {
   uint64_t hash = 0;
   for (const float x : query) hash = Mix64(hash ^ std::bit_cast<uint32_t>(x));
   return hash;

@@ -7,9 +7,9 @@
 #include <cstdint>
 #include <map>
 #include <set>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/base/mutex.h"
 
 namespace paramo {
@@ -75,12 +75,12 @@ class RecallTuner {
 
   // Returns the queries to answer exactly and to Record, in ascending order.
   // Shapes: queries [q, dim].
-  std::vector<uint32_t> ChooseSamples(size_t k, absl::Span<const float> queries,
+  std::vector<uint32_t> ChooseSamples(size_t k, std::span<const float> queries,
                                       size_t dim);
   void Record(size_t k, const RecallSample& sample);
   Setting setting(size_t k) const;
 
-  static uint64_t HashQuery(absl::Span<const float> query);
+  static uint64_t HashQuery(std::span<const float> query);
 
  private:
   // Bin i holds the reaches up to 2^(i / 16), and the last one all others.

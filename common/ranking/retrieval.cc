@@ -4,6 +4,7 @@
 #include <cmath>
 #include <numeric>
 #include <optional>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -18,7 +19,7 @@ namespace {
 constexpr double kScanWorkPerRow = 4;
 constexpr double kScanWorkPerScore = 0.3;
 
-using QueryIds = absl::Span<const uint32_t>;
+using QueryIds = std::span<const uint32_t>;
 
 // One call of FindBest.
 class PartsSearch {
@@ -37,7 +38,7 @@ class PartsSearch {
       const std::vector<uint32_t> sampled =
           part.tuner->ChooseSamples(retrieval_.k, retrieval_.queries, dim_);
       std::vector<BestRows> exact(sampled.size(), BestRows(retrieval_.k));
-      PARAMO_RETURN_IF_ERROR(Score(*part.rows, sampled, absl::MakeSpan(exact)));
+      PARAMO_RETURN_IF_ERROR(Score(*part.rows, sampled, std::span(exact)));
       for (size_t i = 0; i < sampled.size(); ++i) {
         PARAMO_RETURN_IF_ERROR(Sample(part, sampled[i], exact[i].Sorted()));
       }
@@ -62,7 +63,7 @@ class PartsSearch {
   Retrieved Finish() { return std::move(result_); }
 
  private:
-  absl::Span<const float> query(uint32_t id) const {
+  std::span<const float> query(uint32_t id) const {
     return retrieval_.queries.subspan(id * dim_, dim_);
   }
 
@@ -73,7 +74,7 @@ class PartsSearch {
   // Merges the part's `exact` best rows for query `id` into the result, and
   // tells the tuner how the index compares with them.
   absl::Status Sample(const SearchPart& part, uint32_t id,
-                      absl::Span<const ScoredRow> exact) {
+                      std::span<const ScoredRow> exact) {
     if (exact.empty()) return absl::OkStatus();
     const RecallTuner::Setting setting = part.tuner->setting(retrieval_.k);
     RecallSample sample;
@@ -87,7 +88,7 @@ class PartsSearch {
     for (const ScoredRow& row : exact) best.Add(row);
     const float kth = best.Sorted().back().score;
     // A row that ties with the last of the best is as good as that one.
-    const auto count_best = [kth](absl::Span<const ScoredRow> rows) -> size_t {
+    const auto count_best = [kth](std::span<const ScoredRow> rows) -> size_t {
       return std::ranges::count_if(
           rows, [kth](const ScoredRow& row) { return row.score >= kth; });
     };
@@ -124,7 +125,7 @@ class PartsSearch {
   absl::Status Scan(const SearchSource& rows, QueryIds ids) {
     std::vector<BestRows> best;
     for (const uint32_t id : ids) best.push_back(std::move(result_.best[id]));
-    PARAMO_RETURN_IF_ERROR(Score(rows, ids, absl::MakeSpan(best)));
+    PARAMO_RETURN_IF_ERROR(Score(rows, ids, std::span(best)));
     for (size_t i = 0; i < ids.size(); ++i) {
       result_.best[ids[i]] = std::move(best[i]);
     }
@@ -150,15 +151,15 @@ class PartsSearch {
 
   // Scores the allowed rows, or else all rows. Shapes: best [ids.size()].
   absl::Status Score(const SearchSource& rows, QueryIds ids,
-                     absl::Span<BestRows> best) const {
+                     std::span<BestRows> best) const {
     if (ids.empty()) return absl::OkStatus();
     std::vector<float> queries;
     for (const uint32_t id : ids) {
       queries.insert(queries.end(), query(id).begin(), query(id).end());
     }
     Scorer scorer(queries, dim_, retrieval_.similarity);
-    const auto score = [&](absl::Span<const Key> batch,
-                           absl::Span<const float> values) {
+    const auto score = [&](std::span<const Key> batch,
+                           std::span<const float> values) {
       scorer.Score(batch, values, best, [&](size_t i, Key key) {
         return IsCandidate(rows, ids[i], key);
       });
@@ -169,13 +170,13 @@ class PartsSearch {
   }
 
   absl::StatusOr<std::vector<float>> ComputeReaches(
-      const SearchPart& part, uint32_t id, absl::Span<const ScoredRow> rows,
+      const SearchPart& part, uint32_t id, std::span<const ScoredRow> rows,
       float kth_score) const {
     std::vector<Key> keys(rows.size());
     std::ranges::transform(rows, keys.begin(), &ScoredRow::key);
     std::vector<float> reaches;
-    const auto add = [&](absl::Span<const Key> batch,
-                         absl::Span<const float> values) {
+    const auto add = [&](std::span<const Key> batch,
+                         std::span<const float> values) {
       for (size_t i = 0; i < batch.size(); ++i) {
         reaches.push_back(part.index->ComputeReach(
             query(id), kth_score, values.subspan(i * dim_, dim_)));
@@ -194,7 +195,7 @@ class PartsSearch {
 }  // namespace
 
 absl::StatusOr<Retrieved> FindBest(const Retrieval& retrieval, uint32_t dim,
-                                   absl::Span<const SearchPart> parts) {
+                                   std::span<const SearchPart> parts) {
   PARAMO_RETURN_IF_ERROR(CheckQueries(retrieval.queries, dim, retrieval.k));
   if (retrieval.effort > kSearchEffortMax) {
     return absl::InvalidArgumentError(absl::StrCat(

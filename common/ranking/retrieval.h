@@ -3,10 +3,10 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "common/ranking/best_rows.h"
 #include "common/ranking/list_index.h"
 #include "common/ranking/recall_tuner.h"
@@ -20,7 +20,7 @@ inline constexpr size_t kSearchEffortDefault = 128;
 inline constexpr size_t kSearchEffortMax = 16384;
 
 struct Retrieval {
-  absl::Span<const float> queries;  // [q, dim]
+  std::span<const float> queries;  // [q, dim]
   size_t k = 0;
   Similarity similarity = Similarity::kDot;
   SearchFilter filter = {};
@@ -51,6 +51,6 @@ struct Retrieved {
 //          those of the rows
 // Threads: any.
 absl::StatusOr<Retrieved> FindBest(const Retrieval& retrieval, uint32_t dim,
-                                   absl::Span<const SearchPart> parts);
+                                   std::span<const SearchPart> parts);
 
 }  // namespace paramo

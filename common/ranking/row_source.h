@@ -2,10 +2,10 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 
 namespace paramo {
@@ -14,8 +14,8 @@ namespace paramo {
 class SearchSource {
  public:
   // Shapes: keys [n]; values [n, dim]. Batches of 64 rows or more are fastest.
-  using Visitor = absl::FunctionRef<void(absl::Span<const Key> keys,
-                                         absl::Span<const float> values)>;
+  using Visitor = absl::FunctionRef<void(std::span<const Key> keys,
+                                         std::span<const float> values)>;
 
   virtual ~SearchSource() = default;
 
@@ -25,7 +25,7 @@ class SearchSource {
   // Visits every row, in the same order at each call.
   virtual absl::Status VisitAll(Visitor visit) const = 0;
   // Visits those of `keys` that are stored, in any order.
-  virtual absl::Status VisitKeys(absl::Span<const Key> keys,
+  virtual absl::Status VisitKeys(std::span<const Key> keys,
                                  Visitor visit) const = 0;
   // Whether to ignore a row, such as one that a later version has replaced. It
   // is asked only about rows that could be among the best.

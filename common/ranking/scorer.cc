@@ -6,8 +6,10 @@
 #include <array>
 #include <cmath>
 #include <numeric>
+#include <span>
 
 #include "common/base/simd.h"
+#include "common/base/slice.h"
 
 namespace paramo {
 namespace {
@@ -110,18 +112,18 @@ HWY_INLINE hn::Vec<Four> SumEach(D d, const hn::Vec<D> (&vectors)[4]) {
 
 }  // namespace
 
-void NormaliseRow(absl::Span<float> row) {
+void NormaliseRow(std::span<float> row) {
   Normalise<1>(row.data(), row.size());
 }
 
-Scorer::Scorer(absl::Span<const float> queries, uint32_t dim,
+Scorer::Scorer(std::span<const float> queries, uint32_t dim,
                Similarity similarity)
     : dim_(dim),
       similarity_(similarity),
       queries_(queries.begin(), queries.end()),
       tile_(dim_ * kTileRows) {
   if (similarity_ != Similarity::kCosine) {
-    const auto first = queries.subspan(0, dim_);
+    const auto first = SliceUpTo(queries, 0, dim_);
     first_length_ = std::sqrt(
         std::inner_product(first.begin(), first.end(), first.begin(), 0.0F));
     return;
@@ -131,13 +133,13 @@ Scorer::Scorer(absl::Span<const float> queries, uint32_t dim,
   }
 }
 
-void Scorer::Score(absl::Span<const Key> keys, absl::Span<const float> values,
-                   absl::Span<BestRows> best) {
+void Scorer::Score(std::span<const Key> keys, std::span<const float> values,
+                   std::span<BestRows> best) {
   Score(keys, values, best, [](size_t, Key) { return true; });
 }
 
-void Scorer::Score(absl::Span<const Key> keys, absl::Span<const float> values,
-                   absl::Span<BestRows> best,
+void Scorer::Score(std::span<const Key> keys, std::span<const float> values,
+                   std::span<BestRows> best,
                    absl::FunctionRef<bool(size_t, Key)> accept) {
   std::array<float, kTileRows> scores = {};
   for (size_t first = 0; first < keys.size(); first += kTileRows) {

@@ -4,10 +4,10 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/ranking/best_rows.h"
 
@@ -16,7 +16,7 @@ namespace paramo {
 enum class Similarity { kDot, kCosine };
 
 // Scales `row` to length 1, unless it is zero.
-void NormaliseRow(absl::Span<float> row);
+void NormaliseRow(std::span<float> row);
 
 // A score is a chain of fused multiply-adds in float32, in the order of the
 // elements, so it has the same bits on any machine and in any batch. It may
@@ -27,17 +27,17 @@ void NormaliseRow(absl::Span<float> row);
 class Scorer {
  public:
   // Shapes: queries [q, dim], finite.
-  Scorer(absl::Span<const float> queries, uint32_t dim, Similarity similarity);
+  Scorer(std::span<const float> queries, uint32_t dim, Similarity similarity);
 
   // Adds each row to best[i] with its score for query i.
   // Shapes: keys [n]; values [n, dim], finite; best [q].
-  void Score(absl::Span<const Key> keys, absl::Span<const float> values,
-             absl::Span<BestRows> best);
+  void Score(std::span<const Key> keys, std::span<const float> values,
+             std::span<BestRows> best);
 
   // The same for the rows that `accept` returns true for. It is asked only
   // about rows that reach a query's floor.
-  void Score(absl::Span<const Key> keys, absl::Span<const float> values,
-             absl::Span<BestRows> best,
+  void Score(std::span<const Key> keys, std::span<const float> values,
+             std::span<BestRows> best,
              absl::FunctionRef<bool(size_t query, Key key)> accept);
 
   // Returns false only if all four rows [dim] score below `floor` for the first

@@ -2,13 +2,14 @@
 
 #include <algorithm>
 #include <iterator>
+#include <span>
 
 #include "absl/strings/str_cat.h"
 
 namespace paramo {
 namespace {
 
-std::vector<Key> SortedSet(absl::Span<const Key> keys) {
+std::vector<Key> SortedSet(std::span<const Key> keys) {
   std::vector<Key> set(keys.begin(), keys.end());
   std::ranges::sort(set);
   set.erase(std::unique(set.begin(), set.end()), set.end());
@@ -18,7 +19,7 @@ std::vector<Key> SortedSet(absl::Span<const Key> keys) {
 }  // namespace
 
 absl::StatusOr<SearchFilter> SearchFilter::Create(
-    std::optional<absl::Span<const Key>> allow, absl::Span<const Key> exclude,
+    std::optional<std::span<const Key>> allow, std::span<const Key> exclude,
     std::vector<std::vector<Key>> exclude_each, size_t queries) {
   if (!exclude_each.empty() && exclude_each.size() != queries) {
     return absl::InvalidArgumentError(

@@ -3,12 +3,13 @@
 
 #include <cstddef>
 #include <optional>
+#include <span>
 #include <utility>
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
+#include "common/base/slice.h"
 
 namespace paramo {
 
@@ -27,18 +28,17 @@ class SearchFilter {
   // Errors: INVALID_ARGUMENT  more than kFilterKeysMax keys, or another number
   //                           of lists
   static absl::StatusOr<SearchFilter> Create(
-      std::optional<absl::Span<const Key>> allow, absl::Span<const Key> exclude,
+      std::optional<std::span<const Key>> allow, std::span<const Key> exclude,
       std::vector<std::vector<Key>> exclude_each = {}, size_t queries = 0);
 
   // The same for a TopKRequest or a RetrieveRequest, whose `exclude` differ in
   // type.
   template <typename Request>
   static absl::StatusOr<SearchFilter> Of(const Request& request,
-                                         absl::Span<const Key> exclude,
+                                         std::span<const Key> exclude,
                                          size_t queries) {
-    std::optional<absl::Span<const Key>> allow;
-    if (request.has_allow())
-      allow = absl::MakeConstSpan(request.allow().keys());
+    std::optional<std::span<const Key>> allow;
+    if (request.has_allow()) allow = SpanOf(request.allow().keys());
     std::vector<std::vector<Key>> each;
     for (const auto& list : request.exclude_each()) {
       each.emplace_back(list.keys().begin(), list.keys().end());
@@ -52,7 +52,7 @@ class SearchFilter {
   // If true, only keys() can pass; otherwise they pass for no query.
   bool allows_only() const { return allows_only_; }
   // Ascending and distinct.
-  absl::Span<const Key> keys() const { return keys_; }
+  std::span<const Key> keys() const { return keys_; }
 
  private:
   bool allows_only_ = false;

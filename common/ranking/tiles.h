@@ -5,10 +5,10 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <type_traits>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/base/simd.h"
 
 namespace paramo::tiles {
@@ -29,7 +29,7 @@ constexpr size_t Offset(size_t vector, size_t i, size_t dim) {
 }
 
 // Returns the tiles of `values` [n, dim], padded with zeros.
-inline std::vector<float> Pack(absl::Span<const float> values, size_t dim) {
+inline std::vector<float> Pack(std::span<const float> values, size_t dim) {
   std::vector<float> packed(RoundUp(values.size() / dim) * dim);
   for (size_t i = 0; i < values.size(); ++i) {
     packed[Offset(i / dim, i % dim, dim)] = values[i];

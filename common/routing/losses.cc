@@ -1,16 +1,18 @@
 #include "common/routing/losses.h"
 
 #include <algorithm>
+#include <span>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/time/time.h"
+#include "common/base/slice.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo {
 
 std::vector<std::string> ListTableNames(const v1::ClusterState& state,
-                                        absl::Span<const uint32_t> ids) {
+                                        std::span<const uint32_t> ids) {
   std::vector<std::string> names;
   for (const v1::Table& table : state.tables()) {
     if (std::ranges::binary_search(ids, table.id())) {
@@ -41,7 +43,7 @@ const char* DescribeLossCause(const v1::DataLoss& loss) {
 std::string SummarizeLoss(const v1::DataLoss& loss,
                           const std::vector<std::string>& tables) {
   constexpr size_t kTablesShownMax = 4;
-  const auto shown = absl::MakeConstSpan(tables).subspan(0, kTablesShownMax);
+  const auto shown = SliceUpTo(tables, 0, kTablesShownMax);
   std::string names = absl::StrJoin(shown, ", ");
   if (shown.size() < tables.size()) {
     absl::StrAppend(&names, " and ", tables.size() - shown.size(), " more");
@@ -57,11 +59,12 @@ std::vector<std::string> DescribeLosses(
     absl::FunctionRef<bool(const std::string& table)> is_wanted) {
   std::vector<std::string> warnings;
   for (const v1::DataLoss& loss : state.losses()) {
-    std::vector<std::string> tables = ListTableNames(state, loss.tables());
+    std::vector<std::string> tables =
+        ListTableNames(state, SpanOf(loss.tables()));
     std::erase_if(tables, [&](const auto& name) { return !is_wanted(name); });
     if (tables.empty()) continue;
     const bool undid_erasure = std::ranges::any_of(
-        ListTableNames(state, loss.tables_to_erase_again()), is_wanted);
+        ListTableNames(state, SpanOf(loss.tables_to_erase_again())), is_wanted);
     warnings.push_back(
         absl::StrCat(SummarizeLoss(loss, tables),
                      undid_erasure ? ", and erased rows may have returned" : "",

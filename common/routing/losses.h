@@ -2,11 +2,11 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 
 namespace paramo {
@@ -19,7 +19,7 @@ class Erasure;
 // Returns the sorted names of the tables among `ids` that still exist. The ids
 // must ascend.
 std::vector<std::string> ListTableNames(const v1::ClusterState& state,
-                                        absl::Span<const uint32_t> ids);
+                                        std::span<const uint32_t> ids);
 
 // For example "2027-01-03T19:30:00Z".
 std::string FormatLossTime(const v1::DataLoss& loss);

@@ -4,10 +4,10 @@
 #pragma once
 
 #include <optional>
+#include <span>
 #include <string>
 
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/routing/commit_position.h"
 
@@ -37,7 +37,7 @@ struct ShardKnowledge {
   CommitPosition committed = {};  // the highest that the coordinator knows
   CopyEnd erased = {};            // the end of a copy that has every erasure
   bool has_one_replica = false;
-  absl::Span<const UncheckedTakeover> takeovers = {};
+  std::span<const UncheckedTakeover> takeovers = {};
 };
 
 enum class ReturnVerdict {

@@ -1,6 +1,7 @@
 #include "common/scoring/cell_reader.h"
 
 #include <algorithm>
+#include <array>
 #include <cmath>
 #include <limits>
 #include <type_traits>
@@ -8,6 +9,7 @@
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 #include "common/features/cell_literals.h"
 #include "common/features/cell_values.h"
@@ -64,10 +66,10 @@ CellReader::CellReader(const ModelSchema& schema, KnownRows& rows,
 absl::Status CellReader::Read(uint32_t field, const InferInput* input,
                               size_t row, std::vector<Feature>& out) {
   field_ = field;
-  if (input == nullptr) return ReadCell({Element()}, out);
+  if (input == nullptr) return ReadCell(std::array{Element()}, out);
   is_half_ = input->is_half;
   const size_t width = input->shape.size() == 1 ? 1 : input->shape[1];
-  const Cell cell = Cell(input->elements).subspan(row * width, width);
+  const Cell cell = SliceUpTo(input->elements, row * width, width);
   return input->holds_json ? ReadJson(cell, out) : ReadCell(cell, out);
 }
 

@@ -3,11 +3,11 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "common/features/column_profile.h"
 #include "common/model/model_schema.h"
 #include "common/scoring/infer_request.h"
@@ -33,7 +33,7 @@ class CellReader {
                     std::vector<Feature>& out);
 
  private:
-  using Cell = absl::Span<const Element>;
+  using Cell = std::span<const Element>;
 
   absl::Status ReadJson(Cell cell, std::vector<Feature>& out);
   absl::Status ReadJsonList(absl::string_view text, std::vector<Feature>& out);

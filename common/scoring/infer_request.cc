@@ -6,6 +6,7 @@
 #include <cstring>
 #include <functional>
 #include <limits>
+#include <span>
 #include <utility>
 
 #include "absl/strings/numbers.h"
@@ -166,7 +167,7 @@ std::optional<Element> ElementOf(const Json& json, const Datatype& type) {
   return std::nullopt;
 }
 
-size_t CountElements(absl::Span<const size_t> shape) {
+size_t CountElements(std::span<const size_t> shape) {
   size_t count = 1;
   for (const size_t size : shape) {
     count = std::min(count * std::min(size, kValuesMax + 1), kValuesMax + 1);
@@ -175,7 +176,7 @@ size_t CountElements(absl::Span<const size_t> shape) {
 }
 
 // `data` is flat, or nested as `shape` says.
-absl::Status ReadJsonData(const Json& data, absl::Span<const size_t> shape,
+absl::Status ReadJsonData(const Json& data, std::span<const size_t> shape,
                           const Datatype& type, std::vector<Element>& out) {
   if (!data.is_array()) {
     return BadRequest("expected an array in `data`, not ", ShowJson(data));

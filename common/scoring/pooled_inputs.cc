@@ -2,8 +2,8 @@
 
 #include <algorithm>
 #include <iterator>
+#include <span>
 
-#include "absl/types/span.h"
 #include "common/base/status.h"
 #include "common/features/cell_values.h"
 
@@ -12,7 +12,7 @@ namespace {
 
 // Adds `embedding` times `value` to `sum`, and returns the pairs of that term
 // with the terms that were in the sum.
-float AddTerm(const float* embedding, float value, absl::Span<float> sum) {
+float AddTerm(const float* embedding, float value, std::span<float> sum) {
   float pairs = 0;
   for (size_t d = 0; d < sum.size(); ++d) {
     const float term = embedding[d] * value;
@@ -46,7 +46,7 @@ absl::StatusOr<PooledInputs> PooledInputs::Pool(
       pooled.index_of_key_[columns[field]] = stand_ins.size();
       stand_ins.push_back({columns[field], field, std::vector<float>(1 + dim)});
     }
-    const absl::Span<float> row = absl::MakeSpan(stand_ins.back().row);
+    const std::span<float> row = std::span(stand_ins.back().row);
     row[0] += weight * shared.values[i];
     if (dim == 0) continue;
     row[0] +=

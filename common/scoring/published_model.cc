@@ -4,6 +4,7 @@
 #include <functional>
 #include <memory>
 #include <numeric>
+#include <span>
 #include <utility>
 
 #include "common/base/status.h"
@@ -183,10 +184,10 @@ absl::StatusOr<ScoredRequest> PublishedModel::Score(
       *model,
       MakeSplitRows(std::bind_front(&PooledInputs::LookUp, &pooled, counted)),
       schema_.format, schema_.statistics.label);
-  for (absl::Span<const ExampleFeatures> rest = examples.own; !rest.empty();) {
+  for (std::span<const ExampleFeatures> rest = examples.own; !rest.empty();) {
     Batch batch;
     for (size_t floats = 0; floats < kBatchFloats && !rest.empty();
-         rest.remove_prefix(1)) {
+         rest = rest.subspan(1)) {
       scaler_.AppendScaled(rest[0], batch.sparse);
       pooled.AppendTo(batch.sparse);
       floats += std::max(rest[0].size(), options.fields) * (options.dim + 1);

@@ -1,5 +1,7 @@
 #include "common/scoring/value_counts.h"
 
+#include <span>
+
 #include "common/text/feature_key.h"
 
 namespace paramo::scoring {
@@ -45,7 +47,7 @@ std::vector<ValueCounts> ValueCounter::Count(
 }
 
 // Subtracts each cell that has a value from `missing`.
-void ValueCounter::CountExample(absl::Span<const Feature> features,
+void ValueCounter::CountExample(std::span<const Feature> features,
                                 std::vector<ValueCounts>& counts) const {
   uint32_t last_field = UINT32_MAX;
   for (const auto& [key, value, field] : features) {

@@ -2,9 +2,9 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/features/column_profile.h"
 #include "common/model/model_schema.h"
 #include "common/scoring/request_examples.h"
@@ -28,7 +28,7 @@ class ValueCounter {
   std::vector<ValueCounts> Count(const RequestExamples& examples) const;
 
  private:
-  void CountExample(absl::Span<const Feature> features,
+  void CountExample(std::span<const Feature> features,
                     std::vector<ValueCounts>& counts) const;
 
   std::vector<ValueRange> ranges_;      // by numeric field

@@ -11,6 +11,7 @@
 #include <list>
 #include <memory>
 #include <optional>
+#include <span>
 #include <string>
 #include <utility>
 #include <vector>
@@ -256,7 +257,7 @@ absl::Status ThrottleCalls(std::list<Failover>& failovers) {
 
 }  // namespace
 
-absl::Status CallReplicas(const char* method, absl::Span<ReplicaCall> calls,
+absl::Status CallReplicas(const char* method, std::span<ReplicaCall> calls,
                           const CallPolicy& policy) {
   if (calls.empty()) return absl::OkStatus();
   KeepGrpcInitialised();

@@ -3,10 +3,10 @@
 #pragma once
 
 #include <functional>
+#include <span>
 
 #include "absl/status/status.h"
 #include "absl/time/time.h"
-#include "absl/types/span.h"
 #include "common/serving/replica_set.h"
 
 namespace google::protobuf {
@@ -36,7 +36,7 @@ struct CallPolicy {
 // reply counts. Under overload, the calls may all fail with OverloadedError
 // without being sent (see CallThrottle and FlightLimit).
 // Errors: those of the replicas; DEADLINE_EXCEEDED if none answered; CANCELLED
-absl::Status CallReplicas(const char* method, absl::Span<ReplicaCall> calls,
+absl::Status CallReplicas(const char* method, std::span<ReplicaCall> calls,
                           const CallPolicy& policy);
 
 }  // namespace paramo::serving

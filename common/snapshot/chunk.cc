@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstring>
+#include <span>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
@@ -138,8 +139,7 @@ absl::Status ReadChunk(
   std::string buffer;
   for (uint64_t offset = 0; offset < end; offset += buffer.size()) {
     buffer.resize(std::min(end - offset, PartBytes(chunk)));
-    PARAMO_RETURN_IF_ERROR(
-        store.Read(chunk.key(), offset, absl::MakeSpan(buffer)));
+    PARAMO_RETURN_IF_ERROR(store.Read(chunk.key(), offset, std::span(buffer)));
     PARAMO_RETURN_IF_ERROR(
         VisitBlocks(store, chunk, offset, buffer, checksum, visit));
   }
@@ -159,7 +159,7 @@ absl::Status ReadChunkPart(
   buffer.resize(before +
                 std::min(chunk.file_bytes() - offset, PartBytes(chunk)));
   absl::Status read =
-      store.Read(chunk.key(), offset - before, absl::MakeSpan(buffer));
+      store.Read(chunk.key(), offset - before, std::span(buffer));
   if (!read.ok()) {
     // A missing or short file gives the same error in every part.
     const absl::Status size = CheckChunkSize(store, chunk);

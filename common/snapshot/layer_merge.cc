@@ -1,6 +1,7 @@
 #include "common/snapshot/layer_merge.h"
 
 #include <cstring>
+#include <span>
 #include <utility>
 #include <vector>
 
@@ -37,7 +38,7 @@ absl::Status CopyRecords(BlobStore& store, const std::vector<Chunk>& chunks,
 }  // namespace
 
 std::optional<LayerRange> ChooseLayersToMerge(
-    absl::Span<const uint64_t> records) {
+    std::span<const uint64_t> records) {
   const int end = static_cast<int>(records.size());
   std::optional<LayerRange> range;
   uint64_t newer = 0;

@@ -4,10 +4,10 @@
 
 #include <cstdint>
 #include <optional>
+#include <span>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
-#include "absl/types/span.h"
 #include "common/blob/blob_store.h"
 
 namespace paramo {
@@ -32,7 +32,7 @@ struct LayerRange {
 // together, so a record is rewritten a logarithmic number of times. Returns
 // nothing if no such range fits in kMergedRecordsMax.
 std::optional<LayerRange> ChooseLayersToMerge(
-    absl::Span<const uint64_t> records);
+    std::span<const uint64_t> records);
 
 // Replaces `range` with one equivalent layer, whose chunks belong to the
 // pending snapshot `snapshot_id`. After each block that it reads, it calls

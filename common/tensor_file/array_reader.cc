@@ -6,6 +6,7 @@
 #include <cmath>
 #include <cstring>
 #include <limits>
+#include <span>
 
 #include "common/base/check.h"
 #include "common/base/limits.h"
@@ -62,8 +63,7 @@ float ByteToFloat(Kind kind, int byte) {
   }
 }
 
-void DecodeBytes(Kind kind, const std::string& bytes,
-                 absl::Span<float> values) {
+void DecodeBytes(Kind kind, const std::string& bytes, std::span<float> values) {
   std::array<float, 256> decoded;
   for (int byte = 0; byte < 256; ++byte)
     decoded[byte] = ByteToFloat(kind, byte);
@@ -73,7 +73,7 @@ void DecodeBytes(Kind kind, const std::string& bytes,
 
 // For floats of 2 or 4 bytes, whose codecs convert them with SIMD.
 absl::Status DecodeFloats(const ArrayHeader& header, const std::string& bytes,
-                          absl::Span<float> values) {
+                          std::span<float> values) {
   const char* half = header.kind == Kind::kBfloat ? "bf16" : "f16";
   PARAMO_ASSIGN_OR_RETURN(const Codec* codec,
                           FindCodec(header.element_bytes == 2 ? half : "f32"));
@@ -87,7 +87,7 @@ absl::Status DecodeFloats(const ArrayHeader& header, const std::string& bytes,
 
 }  // namespace
 
-absl::Status ArrayReader::Read(absl::Span<float> values) {
+absl::Status ArrayReader::Read(std::span<float> values) {
   if (header_.is_float() && header_.element_bytes == sizeof(float) &&
       !header_.big_endian && !header_.column_major) {
     PARAMO_CHECK(values.size() <= header_.elements - position_);
@@ -109,7 +109,7 @@ absl::Status ArrayReader::Read(absl::Span<float> values) {
   return absl::OkStatus();
 }
 
-absl::Status ArrayReader::Read(absl::Span<uint64_t> keys) {
+absl::Status ArrayReader::Read(std::span<uint64_t> keys) {
   PARAMO_CHECK(header_.is_integer());
   PARAMO_RETURN_IF_ERROR(Fill(keys.size()));
   for (size_t i = 0; i < keys.size(); ++i) keys[i] = BitsAt(i);
@@ -120,9 +120,8 @@ absl::Status ArrayReader::Fill(size_t count) {
   PARAMO_CHECK(count <= header_.elements - position_);
   const size_t width = header_.element_bytes;
   buffer_.resize(count * width);
-  PARAMO_RETURN_IF_ERROR(header_.column_major
-                             ? GatherColumnMajor(count)
-                             : source_(absl::MakeSpan(buffer_)));
+  PARAMO_RETURN_IF_ERROR(header_.column_major ? GatherColumnMajor(count)
+                                              : source_(std::span(buffer_)));
   position_ += count;
   if (header_.big_endian) {
     for (auto at = buffer_.begin(); at != buffer_.end(); at += width) {
@@ -143,7 +142,7 @@ absl::Status ArrayReader::GatherColumnMajor(size_t count) {
   while (whole_.size() < header_.bytes()) {
     const size_t loaded = whole_.size();
     whole_.resize(std::min(header_.bytes(), loaded + kLoadStepBytes));
-    PARAMO_RETURN_IF_ERROR(source_(absl::MakeSpan(whole_).subspan(loaded)));
+    PARAMO_RETURN_IF_ERROR(source_(std::span(whole_).subspan(loaded)));
   }
   const size_t width = header_.element_bytes;
   for (size_t i = 0; i < count; ++i) {

@@ -3,16 +3,16 @@
 
 #include <cstdint>
 #include <functional>
+#include <span>
 #include <string>
 #include <utility>
 
-#include "absl/types/span.h"
 #include "common/tensor_file/array_header.h"
 
 namespace paramo {
 
 // Fills its argument with the next bytes of a stream.
-using ArraySource = std::function<absl::Status(absl::Span<char>)>;
+using ArraySource = std::function<absl::Status(std::span<char>)>;
 
 // Streams a row-major array. A column-major array is loaded into memory.
 // Threads: one at a time.
@@ -25,9 +25,9 @@ class ArrayReader {
   // Reads the next elements, rounded to float32.
   // Errors: those of the source; RESOURCE_EXHAUSTED for a column-major array
   //         that does not fit in memory.
-  absl::Status Read(absl::Span<float> values);
+  absl::Status Read(std::span<float> values);
   // The same for an integer array. Negative numbers are sign-extended.
-  absl::Status Read(absl::Span<uint64_t> keys);
+  absl::Status Read(std::span<uint64_t> keys);
 
  private:
   // Puts the next `count` elements into `buffer_`, little-endian.

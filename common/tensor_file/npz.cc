@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include <cerrno>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -30,7 +31,7 @@ void Put(std::string& out, T value) {
 }
 
 std::string NpyHeader(absl::string_view dtype,
-                      absl::Span<const uint64_t> shape) {
+                      std::span<const uint64_t> shape) {
   // A tuple of one needs its comma.
   std::string dict = absl::StrCat(
       "{'descr': '", dtype, "', 'fortran_order': False, 'shape': (",
@@ -149,7 +150,7 @@ absl::Status NpzWriter::Write(absl::string_view bytes) {
 }
 
 absl::Status NpzWriter::Begin(absl::string_view name, absl::string_view dtype,
-                              absl::Span<const uint64_t> shape) {
+                              std::span<const uint64_t> shape) {
   PARAMO_RETURN_IF_ERROR(EndEntry());
   const std::string header = NpyHeader(dtype, shape);
   PARAMO_CHECK(dtype == "<f2" || dtype == "<f4" || dtype == "<u8" ||
@@ -168,10 +169,10 @@ absl::Status NpzWriter::Begin(absl::string_view name, absl::string_view dtype,
   return absl::OkStatus();
 }
 
-absl::Status NpzWriter::Append(absl::Span<const float> values) {
+absl::Status NpzWriter::Append(std::span<const float> values) {
   return WriteData(values.data(), values.size() * sizeof(float));
 }
-absl::Status NpzWriter::Append(absl::Span<const uint64_t> values) {
+absl::Status NpzWriter::Append(std::span<const uint64_t> values) {
   return WriteData(values.data(), values.size() * sizeof(uint64_t));
 }
 

@@ -6,12 +6,12 @@
 #include <cstdint>
 #include <cstdio>
 #include <memory>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 
 namespace paramo {
 
@@ -29,9 +29,9 @@ class NpzWriter {
   // Starts array `name` of C order. `dtype` is NumPy's: "<f4", "<u8", "|u1".
   // Shapes: the product of `shape` elements must follow, in any pieces.
   absl::Status Begin(absl::string_view name, absl::string_view dtype,
-                     absl::Span<const uint64_t> shape);
-  absl::Status Append(absl::Span<const float> values);
-  absl::Status Append(absl::Span<const uint64_t> values);
+                     std::span<const uint64_t> shape);
+  absl::Status Append(std::span<const float> values);
+  absl::Status Append(std::span<const uint64_t> values);
   absl::Status WriteData(const void* data, size_t bytes);
   // Errors: those of the file system; INTERNAL when an array is incomplete.
   // `comment` is that of the archive, at most 65,535 bytes.

@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <cerrno>
 #include <cstdio>
+#include <span>
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
@@ -34,7 +35,7 @@ absl::StatusOr<ArraySource> FileSource(const std::string& path,
   // Shared by the copies of the function.
   const std::shared_ptr<std::FILE> file(opened, std::fclose);
   if (::fseeko(opened, offset, SEEK_SET) != 0) return Truncated();
-  return ArraySource([file](absl::Span<char> out) {
+  return ArraySource([file](std::span<char> out) {
     if (std::fread(out.data(), 1, out.size(), file.get()) == out.size()) {
       return absl::OkStatus();
     }
@@ -49,7 +50,7 @@ absl::StatusOr<ArraySource> MemberSource(zip* archive, const std::string& name,
   if (opened == nullptr) return absl::DataLossError(zip_strerror(archive));
   // Shared by the copies of the function.
   const std::shared_ptr<zip_file_t> file(opened, zip_fclose);
-  return ArraySource([file, name, bytes](absl::Span<char> out) mutable {
+  return ArraySource([file, name, bytes](std::span<char> out) mutable {
     const int64_t got = zip_fread(file.get(), out.data(), out.size());
     if (got >= 0 && static_cast<size_t>(got) < out.size()) return Truncated();
     bytes -= out.size();
@@ -66,7 +67,7 @@ absl::StatusOr<ArraySource> MemberSource(zip* archive, const std::string& name,
 
 absl::StatusOr<std::string> Take(const ArraySource& source, size_t bytes) {
   std::string text(bytes, '\0');
-  PARAMO_RETURN_IF_ERROR(source(absl::MakeSpan(text)));
+  PARAMO_RETURN_IF_ERROR(source(std::span(text)));
   return text;
 }
 

@@ -6,6 +6,7 @@
 #include <cstdio>
 #include <fstream>
 #include <functional>
+#include <span>
 
 #include "absl/cleanup/cleanup.h"
 #include "absl/strings/ascii.h"
@@ -36,7 +37,7 @@ absl::Status ProduceHalves(absl::string_view storage, Producer produce,
                            ByteSink sink) {
   PARAMO_ASSIGN_OR_RETURN(const Codec* codec, FindCodec(storage));
   std::vector<uint8_t> halves;
-  return produce([&](absl::Span<const float> values) {
+  return produce([&](std::span<const float> values) {
     halves.resize(values.size() * sizeof(uint16_t));
     codec->encode(values.data(), static_cast<uint32_t>(values.size()),
                   /*seed=*/0, halves.data());
@@ -133,7 +134,7 @@ absl::Status WriteTensorFile(const std::string& path,
       {layout.name, halves ? absl::AsciiStrToUpper(layout.storage) : "F32",
        layout.shape, [&](ByteSink sink) {
          if (halves) return ProduceHalves(layout.storage, produce, sink);
-         return produce([&](absl::Span<const float> values) {
+         return produce([&](std::span<const float> values) {
            return sink(values.data(), values.size() * sizeof(float));
          });
        }});

@@ -3,13 +3,13 @@
 
 #include <cstdint>
 #include <functional>
+#include <span>
 #include <string>
 #include <utility>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
-#include "absl/types/span.h"
 #include "common/tensor_file/metadata.h"
 
 namespace paramo {
@@ -21,7 +21,7 @@ struct OutputArray {
   template <typename T>
   static OutputArray Of(std::string name, std::string dtype,
                         std::vector<uint64_t> shape,
-                        absl::Span<const T> values) {
+                        std::span<const T> values) {
     return {std::move(name), std::move(dtype), std::move(shape),
             [values](ByteSink sink) {
               return sink(values.data(), values.size() * sizeof(T));
@@ -46,7 +46,7 @@ absl::Status WriteArrays(const std::string& path,
 struct TensorLayout {
   struct Keys {
     std::string name;
-    absl::Span<const uint64_t> keys;
+    std::span<const uint64_t> keys;
   };
   std::vector<Keys> key_arrays;
   std::string name;
@@ -57,7 +57,7 @@ struct TensorLayout {
   TensorMetadata metadata = {};
 };
 
-using FloatSink = absl::FunctionRef<absl::Status(absl::Span<const float>)>;
+using FloatSink = absl::FunctionRef<absl::Status(std::span<const float>)>;
 
 // Errors: INVALID_ARGUMENT unless `path` ends in .npz or .safetensors.
 absl::Status CheckTensorFileName(const std::string& path);

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <iterator>
+#include <span>
 #include <utility>
 
 #include "absl/strings/numbers.h"
@@ -70,7 +71,7 @@ std::vector<T> TakeAllButLast(size_t count, std::vector<T>& from) {
 }
 
 absl::StatusOr<VersionList> ReadPages(BlobStore& store,
-                                      absl::Span<const ArchivePage> pages) {
+                                      std::span<const ArchivePage> pages) {
   VersionList all;
   for (const ArchivePage& entry : pages) {
     PARAMO_ASSIGN_OR_RETURN(RegistryFile page,
@@ -222,7 +223,7 @@ absl::Status ArchiveWriter::AppendPages(VersionList old,
 
 absl::Status ArchiveWriter::MergeSmallPages(std::vector<ArchivePage>& pages) {
   if (pages.size() < kSmallPagesMax) return absl::OkStatus();
-  const auto last = absl::MakeConstSpan(pages).last(kSmallPagesMax);
+  const auto last = std::span(pages).last(kSmallPagesMax);
   if (std::ranges::any_of(last, [](const ArchivePage& page) {
         return page.versions + page.rollbacks + page.moves >
                kSmallPageEntriesMax;

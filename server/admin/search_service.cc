@@ -3,12 +3,14 @@
 #include <algorithm>
 #include <chrono>
 #include <cmath>
+#include <span>
 #include <utility>
 
 #include "absl/algorithm/container.h"
 #include "absl/random/random.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 #include "common/ranking/queries.h"
 #include "common/ranking/scorer.h"
@@ -66,7 +68,8 @@ uint64_t SourceOf(const Shard& shard, uint64_t nonce) {
 }
 
 absl::Status CheckRequest(const v1::TopKRequest& request, uint32_t dim) {
-  PARAMO_RETURN_IF_ERROR(CheckQueries(request.queries(), dim, request.k()));
+  PARAMO_RETURN_IF_ERROR(
+      CheckQueries(SpanOf(request.queries()), dim, request.k()));
   if (!v1::TopKRequest::Similarity_IsValid(request.similarity())) {
     return absl::InvalidArgumentError("the similarity is unknown");
   }
@@ -148,7 +151,7 @@ SearchPage::SearchPage(const v1::TopKRequest& request,
     : request_(request),
       filter_(filter),
       nonce_(nonce),
-      scorer_(request.queries(), dim,
+      scorer_(SpanOf(request.queries()), dim,
               request.similarity() == v1::TopKRequest::COSINE
                   ? Similarity::kCosine
                   : Similarity::kDot),
@@ -191,7 +194,7 @@ absl::Status SearchPage::Search(Shard& shard, const v1::TopKCursor* from,
 
 void SearchPage::FillRows(v1::TopKReply& reply) {
   for (BestRows& of_query : best_) {
-    const absl::Span<const ScoredRow> rows = of_query.Sorted();
+    const std::span<const ScoredRow> rows = of_query.Sorted();
     reply.add_counts(rows.size());
     for (const ScoredRow& row : rows) {
       reply.add_keys(row.key);
@@ -202,14 +205,14 @@ void SearchPage::FillRows(v1::TopKReply& reply) {
 
 // Scores the allowed rows by key. Returns false if the shard needs a scan.
 absl::StatusOr<bool> SearchPage::ScoreAllowed(Shard& shard) {
-  absl::Span<const Key> keys = allowed_[shard.id()];
+  std::span<const Key> keys = allowed_[shard.id()];
   bool in_memory = keys.size() * request_.queries_size() <= kLookupWorkMax;
   const auto take = [&](const TableShard& table) {
     const size_t fitting = kBatchBytes / (table.config().dim * sizeof(float));
     const auto some =
-        keys.subspan(0, std::clamp<size_t>(fitting, 1, kBatchKeys));
+        SliceUpTo(keys, 0, std::clamp<size_t>(fitting, 1, kBatchKeys));
     in_memory = ValueScan::TakeKeys(table, some, batch_);
-    keys.remove_prefix(some.size());
+    keys = keys.subspan(some.size());
     return absl::OkStatus();
   };
   while (in_memory && !keys.empty()) {
@@ -221,7 +224,7 @@ absl::StatusOr<bool> SearchPage::ScoreAllowed(Shard& shard) {
 
 void SearchPage::ScoreBatch() {
   scorer_.Score(
-      batch_.keys, batch_.values, absl::MakeSpan(best_),
+      batch_.keys, batch_.values, std::span(best_),
       [&](size_t query, Key key) { return filter_.Passes(query, key); });
 }
 
@@ -250,7 +253,7 @@ absl::Status SearchService::TopK(const v1::TopKRequest& request,
       denials_.Record(caller, "TopK", WithTable(shard, request.table(), open)));
   PARAMO_RETURN_IF_ERROR(CheckRequest(request, dim));
   PARAMO_ASSIGN_OR_RETURN(const SearchFilter filter,
-                          SearchFilter::Of(request, request.exclude(),
+                          SearchFilter::Of(request, SpanOf(request.exclude()),
                                            request.queries_size() / dim));
 
   SearchPage page(request, filter, dim, shards.size(), nonce_);

@@ -1,6 +1,7 @@
 #include "server/admin/table_usage.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 namespace paramo {
@@ -54,8 +55,7 @@ TableUsage::TableUsage(const Clock& clock, MetricsRegistry& metrics,
               "Share of the largest or busiest table while other tables "
               "suffer from it, else 0") {}
 
-void TableUsage::Sample(const ClusterView& view,
-                        absl::Span<Shard* const> shards,
+void TableUsage::Sample(const ClusterView& view, std::span<Shard* const> shards,
                         const RowMemory& memory, double pressure) {
   if (count_ == nullptr) return StartCount(shards, pressure);
   if (!count_->IsComplete()) return;
@@ -68,7 +68,7 @@ std::map<TableId, double> TableUsage::Traffic() const {
   return traffic_;
 }
 
-void TableUsage::StartCount(absl::Span<Shard* const> shards, double pressure) {
+void TableUsage::StartCount(std::span<Shard* const> shards, double pressure) {
   const auto count = std::make_shared<Count>();
   const Counter& refused =
       *counters_.refused[static_cast<size_t>(wire::Reason::kOverloaded)];

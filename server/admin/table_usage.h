@@ -6,9 +6,9 @@
 #include <deque>
 #include <map>
 #include <memory>
+#include <span>
 
 #include "absl/time/time.h"
-#include "absl/types/span.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
 #include "common/health/gauge_family.h"
@@ -26,7 +26,7 @@ class TableUsage {
              const ShardCounters& counters);
 
   // `pressure` is the pacer's. Call it every second, from one thread.
-  void Sample(const ClusterView& view, absl::Span<Shard* const> shards,
+  void Sample(const ClusterView& view, std::span<Shard* const> shards,
               const RowMemory& memory, double pressure);
 
   // Bytes of rows pulled and pushed per second. Threads: any.
@@ -42,7 +42,7 @@ class TableUsage {
     std::map<TableId, double> traffic_bytes{};
   };
 
-  void StartCount(absl::Span<Shard* const> shards, double pressure);
+  void StartCount(std::span<Shard* const> shards, double pressure);
   ServerLoad ComputeLoad(const RowMemory& memory);
   bool IsThrottled() const;
   void Export(const ClusterView& view, ServerLoad load);

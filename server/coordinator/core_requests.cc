@@ -12,6 +12,7 @@
 #include "server/coordinator/core.h"
 #include "server/coordinator/snapshots/publish.h"
 #include "server/coordinator/validate.h"
+#include "common/base/slice.h"
 
 namespace paramo {
 
@@ -69,7 +70,7 @@ void Core::RecoverCluster(const v1::RecoverClusterRequest& request,
   }
   if (status.ok()) store_failed_ = Restore(*state, now);
   if (status.ok() && store_failed_.ok()) {
-    RecordLosses(ListShardsOfMissing(*state, reply->missing_servers()), now);
+    RecordLosses(ListShardsOfMissing(*state, SpanOf(reply->missing_servers())), now);
   }
   Reply(std::move(done), std::move(status));
 }
@@ -77,7 +78,7 @@ void Core::RecoverCluster(const v1::RecoverClusterRequest& request,
 void Core::AcknowledgeLosses(const v1::AcknowledgeLossesRequest& request,
                              v1::AcknowledgeLossesReply*, absl::Duration,
                              Done done) {
-  records_.Acknowledge(request.ids());
+  records_.Acknowledge(SpanOf(request.ids()));
   PublishCluster();
   Reply(std::move(done), absl::OkStatus());
 }

@@ -3,11 +3,13 @@
 #include <algorithm>
 #include <bit>
 #include <cstring>
+#include <span>
 #include <string>
 #include <utility>
 
 #include "absl/hash/hash.h"
 #include "absl/strings/str_cat.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 #include "common/serving/limits.h"
 #include "paramo/v1/serving.pb.h"
@@ -165,7 +167,7 @@ absl::StatusOr<bool> SteppedLookup::ReadStep() {
 
 absl::Status SteppedLookup::ReadKeys(size_t count) {
   const LayeredTable& table = *tables_[part_];
-  const absl::Span<const Key> keys = request_.tables(part_).keys();
+  const std::span<const Key> keys = SpanOf(request_.tables(part_).keys());
   const size_t end = next_key_ + count;
   std::vector<uint32_t> own;
   own.reserve(count);
@@ -203,7 +205,7 @@ absl::Status SteppedLookup::Forward() {
     calls.push_back(lookup->MakeCall(scope_, shard));
   }
   PARAMO_RETURN_IF_ERROR(
-      CallReplicas("Lookup", absl::MakeSpan(calls), scope_.forwarding));
+      CallReplicas("Lookup", std::span(calls), scope_.forwarding));
   for (const auto& [shard, lookup] : forwarded_) {
     PARAMO_RETURN_IF_ERROR(lookup->CopyRowsTo(reply_));
   }
@@ -233,7 +235,7 @@ absl::Status LoadOnOtherShards(const RequestScope& scope) {
   for (size_t i = 0; i < calls.size(); ++i) {
     calls[i] = empty[i].MakeCall(scope, i < sharding.shard ? i : i + 1);
   }
-  return CallReplicas("Lookup", absl::MakeSpan(calls), scope.forwarding);
+  return CallReplicas("Lookup", std::span(calls), scope.forwarding);
 }
 
 }  // namespace paramo::serving

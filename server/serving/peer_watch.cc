@@ -1,6 +1,7 @@
 #include "server/serving/peer_watch.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -36,7 +37,7 @@ void PeerWatch::Refresh() {
   for (size_t i = 0; i < calls.size(); ++i) {
     calls[i] = {&links_[i], &request, &peers_[i].reply};
   }
-  CallReplicas("DescribeReplica", absl::MakeSpan(calls),
+  CallReplicas("DescribeReplica", std::span(calls),
                {.timeout = absl::Seconds(1), .repeats = false})
       .IgnoreError();
   for (size_t i = 0; i < calls.size(); ++i) peers_[i].status = calls[i].status;

@@ -5,11 +5,13 @@
 #include <bit>
 #include <future>
 #include <numeric>
+#include <span>
 #include <utility>
 
 #include "absl/hash/hash.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/fault_point.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 #include "common/ranking/queries.h"
 #include "paramo/v1/serving.pb.h"
@@ -26,13 +28,13 @@ absl::StatusOr<Retrieval> CheckRetrieval(const v1::RetrieveRequest& request,
                      table.name, " has dim ", table.dim));
   }
   PARAMO_RETURN_IF_ERROR(
-      CheckQueries(request.queries(), table.dim, request.k()));
+      CheckQueries(SpanOf(request.queries()), table.dim, request.k()));
   if (!v1::RetrieveRequest::Metric_IsValid(request.metric())) {
     return absl::InvalidArgumentError("the metric must be DOT or COSINE");
   }
   const bool cosine = request.metric() == v1::RetrieveRequest::COSINE;
   Retrieval retrieval = {
-      .queries = request.queries(),
+      .queries = SpanOf(request.queries()),
       .k = request.k(),
       .similarity = cosine ? Similarity::kCosine : Similarity::kDot,
       .effort = request.effort()};
@@ -42,9 +44,10 @@ absl::StatusOr<Retrieval> CheckRetrieval(const v1::RetrieveRequest& request,
         address, "; start every serving process with --approximate ",
         table.name, cosine ? ":cosine" : ":dot"));
   }
-  PARAMO_ASSIGN_OR_RETURN(retrieval.filter,
-                          SearchFilter::Of(request, request.exclude().keys(),
-                                           request.queries_size() / table.dim));
+  PARAMO_ASSIGN_OR_RETURN(
+      retrieval.filter,
+      SearchFilter::Of(request, SpanOf(request.exclude().keys()),
+                       request.queries_size() / table.dim));
   return retrieval;
 }
 
@@ -62,7 +65,7 @@ absl::StatusOr<std::vector<v1::RetrieveReply>> ForwardRetrieval(
   }
   CallPolicy policy = scope.forwarding;
   policy.cancelled = [&] { return failed || scope.forwarding.cancelled(); };
-  absl::Status status = CallReplicas("Retrieve", absl::MakeSpan(calls), policy);
+  absl::Status status = CallReplicas("Retrieve", std::span(calls), policy);
   if (status.ok()) return replies;
   failed = true;
   return status;

@@ -7,6 +7,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
+#include "common/base/slice.h"
 #include "common/codec/compressed.h"
 #include "common/routing/routing.h"
 #include "common/update/finite.h"
@@ -122,8 +123,8 @@ DecodeError ListParts(SectionTask& task) {
     part.entry = view.entry;
     part.key_block = view.keys;
     part.value_block = view.values;
-    part.keys = task.keys.subspan(first, view.entry.keys);
-    if (!task.is_pull) part.rows = task.rows.subspan(first, view.entry.keys);
+    part.keys = SliceUpTo(task.keys, first, view.entry.keys);
+    if (!task.is_pull) part.rows = SliceUpTo(task.rows, first, view.entry.keys);
   };
   if (task.directory == nullptr || !section.header.is_bundle()) {
     return {wire::ForEachPart(task.data->rope, section, add),
@@ -291,7 +292,8 @@ DecodeError DecodeRows(const Rope& rope, TablePart& part, uint32_t dim,
     }
   }
   const size_t offset = part.value_block.offset + form.prefix_bytes();
-  size_t seams = PointAtRows(rope, offset, row_bytes, part.rows);
+  size_t seams =
+      PointAtRows(rope, offset, row_bytes, absl::MakeSpan(part.rows));
   if (seams > 0) {
     part.seams = std::shared_ptr<uint8_t[]>(new uint8_t[seams * row_bytes]);
   }

@@ -1,5 +1,7 @@
 #include "server/shard/push_checker.h"
 
+#include <span>
+
 #include "absl/strings/str_cat.h"
 #include "common/base/fault_point.h"
 #include "common/base/limits.h"
@@ -54,8 +56,8 @@ Refusal PushChecker::Check(SectionTask& task, TablePart& part) const {
       evictor.RefusesNothing() && !IsFaultPointHeld("server.step.no_memory")) {
     return {};
   }
-  const absl::Span<const Key> added =
-      part.form().may_add_keys() ? part.keys : absl::Span<Key>();
+  const std::span<const Key> added =
+      part.form().may_add_keys() ? part.keys : std::span<Key>();
   const absl::Status room = table->CheckRoom(added);
   if (!room.ok()) return {room, wire::Reason::kRows};
   const bool is_admitted = task.header().is_admitted();

@@ -1,5 +1,7 @@
 #include "server/shard/quota_view.h"
 
+#include <span>
+
 #include "absl/algorithm/container.h"
 #include "common/routing/quotas.h"
 #include "paramo/v1/cluster.pb.h"
@@ -36,7 +38,7 @@ const v1::Quota* QuotaView::QuotaOf(TableId table) const {
   return found == quotas_.end() ? nullptr : found->second;
 }
 
-Refusal QuotaView::CheckNewKeys(absl::Span<const TablePart> parts,
+Refusal QuotaView::CheckNewKeys(std::span<const TablePart> parts,
                                 const ShardTables& tables,
                                 bool is_admitted) const {
   if (closed_.empty()) return {};

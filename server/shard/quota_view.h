@@ -2,10 +2,10 @@
 #pragma once
 
 #include <memory>
+#include <span>
 #include <vector>
 
 #include "absl/container/flat_hash_map.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "server/shard/refusal.h"
 #include "server/shard/shard_tables.h"
@@ -33,7 +33,7 @@ class QuotaView {
   // Checks the decoded parts of a push. Visits none unless a quota is closed.
   // An admitted step passes until the quota's allowance for steps is used up.
   // Errors: RESOURCE_EXHAUSTED, kRows  a part adds a key to a closed table
-  Refusal CheckNewKeys(absl::Span<const TablePart> parts,
+  Refusal CheckNewKeys(std::span<const TablePart> parts,
                        const ShardTables& tables, bool is_admitted) const;
 
  private:

@@ -1,6 +1,7 @@
 #include "server/shard/replicated_state.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -51,7 +52,7 @@ struct PushedPart {
 
 // Returns the number of skipped rows.
 uint32_t ApplyParts(const wire::SectionHeader& header,
-                    absl::Span<PushedPart> parts, const JobMember* membership,
+                    std::span<PushedPart> parts, const JobMember* membership,
                     Lsn lsn, ShardTables& tables) {
   absl::InlinedVector<RowLookup, 64> lookups;
   lookups.reserve(parts.size());
@@ -200,8 +201,8 @@ wire::Outcome ReplicatedState::ApplyGradient(SectionTask& task,
   }
   switch (admission) {
     case Admission::kApply:
-      task.reply.header.rows_skipped += ApplyParts(
-          header, absl::MakeSpan(taken), membership, applied(), tables_);
+      task.reply.header.rows_skipped +=
+          ApplyParts(header, std::span(taken), membership, applied(), tables_);
       return wire::Outcome::kApplied;
     case Admission::kAccumulate:
       membership->job->Accumulate(membership->worker, task);

@@ -1,6 +1,7 @@
 #include "server/shard/shard_tables.h"
 
 #include <algorithm>
+#include <span>
 #include <string>
 #include <utility>
 
@@ -105,7 +106,7 @@ ShardTables::Update::~Update() {
   add(counters.rows_clipped, total_.rows_clipped);
 }
 
-void ShardTables::Update::Apply(TableShard& table, absl::Span<const Key> keys,
+void ShardTables::Update::Apply(TableShard& table, std::span<const Key> keys,
                                 const float* const* grads, PushStamp stamp,
                                 RowFinder* finder) {
   stamp.last_use = now_;

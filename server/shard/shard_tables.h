@@ -7,6 +7,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <span>
 #include <utility>
 #include <vector>
 
@@ -107,7 +108,7 @@ class ShardTables {
     Update& operator=(const Update&) = delete;
 
     // Calls TableShard::Apply, with `finder` unless that is null.
-    void Apply(TableShard& table, absl::Span<const Key> keys,
+    void Apply(TableShard& table, std::span<const Key> keys,
                const float* const* grads, PushStamp stamp, RowFinder* finder);
     uint32_t rows_skipped() const { return total_.rows_skipped; }
 

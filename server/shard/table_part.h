@@ -5,10 +5,10 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <span>
 #include <vector>
 
 #include "absl/status/status.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/codec/codec.h"
 #include "common/wire/bundle.h"
@@ -37,7 +37,7 @@ struct TableEntry {
 // The parts of a section, as the service has read and checked them.
 struct SectionDirectory {
   absl::Status status;  // of wire::ForEachPart; after an error there are none
-  absl::Span<const ListedPart> parts;
+  std::span<const ListedPart> parts;
   size_t keys_offset = 0;  // of the first part, within the message
 };
 
@@ -55,9 +55,9 @@ struct TablePart {
   wire::ByteRange key_block;  // within the message, as is the next
   wire::ByteRange value_block;
   // [n] each, within those of the task.
-  absl::Span<Key> keys;
-  absl::Span<const float*> rows;  // pushes; as Codec::Floats takes them
-  const Codec* codec = &F32();    // of rows, and of what a pull gets
+  std::span<Key> keys;
+  std::span<const float*> rows;  // pushes; as Codec::Floats takes them
+  const Codec* codec = &F32();   // of rows, and of what a pull gets
   size_t row_bytes = 0;  // of each of `rows`, or of a pulled row with its state
   double lr_scale = 1;
   // Rows that straddle two pieces of the message, copied to lie in one.

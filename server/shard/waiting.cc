@@ -1,6 +1,9 @@
 #include "server/shard/waiting.h"
 
+#include <span>
+
 #include "absl/strings/str_cat.h"
+#include "absl/types/span.h"
 #include "common/base/limits.h"
 
 namespace paramo {
@@ -17,7 +20,7 @@ Refusal PullParking::Park(SectionTask& pull) {
   pull.own_keys.assign(pull.keys.begin(), pull.keys.end());
   for (TablePart& part : pull.parts) {
     part.keys =
-        absl::MakeSpan(pull.own_keys)
+        std::span(pull.own_keys)
             .subspan(part.keys.data() - pull.keys.data(), part.keys.size());
   }
   pull.keys = absl::MakeSpan(pull.own_keys);

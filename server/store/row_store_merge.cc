@@ -1,5 +1,6 @@
 // Merging runs. The policy is in merge_policy.h, and the threads in merger.h.
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "absl/algorithm/container.h"
@@ -92,11 +93,11 @@ bool ShouldAlign(const std::vector<MergeTask>& tasks) {
 // False if a sweep, a drop or a checkpoint has removed one of the inputs.
 bool ReplaceInputs(const MergeTask& task, std::optional<Run> merged,
                    RunSet& set) {
-  absl::Span<const Run> inputs = task.inputs;
+  std::span<const Run> inputs = task.inputs;
   // Newer runs override whatever the merge has kept of the removed inputs.
   while (task.outlasts_sweeps && inputs.size() > 1 && !set.runs.empty() &&
          inputs.front().sequence < set.runs.front().sequence) {
-    inputs.remove_prefix(1);
+    inputs = inputs.subspan(1);
   }
   const auto first = absl::c_search(
       set.runs, inputs,

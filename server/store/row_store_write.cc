@@ -2,6 +2,7 @@
 // into one file, and commit the file with the new run lists and states.
 #include <algorithm>
 #include <deque>
+#include <span>
 #include <utility>
 
 #include "absl/algorithm/container.h"
@@ -34,7 +35,7 @@ struct TableBatch {
 };
 using TableBatches = std::map<TableShardId, TableBatch>;
 
-TableBatches GroupByTable(absl::Span<const ShardFlush> batch) {
+TableBatches GroupByTable(std::span<const ShardFlush> batch) {
   TableBatches tables;
   for (const ShardFlush& flush : batch) {
     TableBatch* table = nullptr;
@@ -71,7 +72,7 @@ bool ShouldAlign(const TableBatches& tables, bool resident) {
 
 // Keeps the record with the highest lsn of each key (invariant 2).
 void SortRecords(std::vector<SortedRecord>& records) {
-  SortByKey(absl::MakeSpan(records),
+  SortByKey(std::span(records),
             [](const SortedRecord& sorted) { return sorted.key; });
   size_t kept = 0;
   for (const SortedRecord& next : records) {

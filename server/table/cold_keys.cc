@@ -1,4 +1,5 @@
 #include "server/table/cold_keys.h"
+#include "absl/types/span.h"
 
 #include <vector>
 

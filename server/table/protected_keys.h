@@ -3,9 +3,9 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 
 #include "absl/container/flat_hash_map.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 
 namespace paramo {
@@ -18,7 +18,7 @@ class ProtectedKeys {
   bool Contains(Key key) const { return counts_.contains(key); }
 
   // Starts to load the keys' entries into the cache.
-  [[gnu::always_inline]] void Prefetch(absl::Span<const Key> keys) const {
+  [[gnu::always_inline]] void Prefetch(std::span<const Key> keys) const {
     for (const Key key : keys) counts_.prefetch(key);
   }
 

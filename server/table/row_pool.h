@@ -5,11 +5,11 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <span>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "server/table/index.h"
 #include "server/table/memory/awaited_rows.h"
 #include "server/table/memory/row_arena.h"
@@ -58,7 +58,7 @@ class RowPool {
                       : index_.Find(key, RowIndex::HashOf(key), arena_);
   }
   // `bytes`: how much of each record the caller is going to touch.
-  RowFinder Finder(absl::Span<const Key> keys, size_t bytes) const {
+  RowFinder Finder(std::span<const Key> keys, size_t bytes) const {
     return RowFinder(RowLookup{this, keys, bytes});
   }
   const RowIndex& index() const { return index_; }

@@ -4,6 +4,7 @@
 #include <cstring>
 #include <string>
 
+#include "absl/types/span.h"
 #include "common/base/random.h"
 #include "common/base/row_tag.h"
 #include "common/store/runs/record.h"

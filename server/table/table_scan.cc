@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstring>
+#include <span>
 #include <utility>
 
 #include "absl/algorithm/container.h"
@@ -83,9 +84,9 @@ absl::Status TableScan::Prepare() {
   }
   if (runs_ == nullptr) return absl::OkStatus();
   if (std::exchange(reseek_, false)) {
-    absl::Span<const Run> runs = runs_->runs;
+    std::span<const Run> runs = runs_->runs;
     while (!runs.empty() && runs[0].sequence <= old_runs_)
-      runs.remove_prefix(1);
+      runs = runs.subspan(1);
     cursor_ = std::make_unique<RunCursor>(store_->pages(), runs, from_);
     stored_all_ = false;
   } else if (next_stored_ < stored_.rows.size()) {

@@ -1,6 +1,7 @@
 #include "server/table/value_scan.h"
 
 #include <algorithm>
+#include <span>
 
 #include "common/store/runs/record.h"
 #include "server/table/admission.h"
@@ -95,7 +96,7 @@ absl::Status ValueScan::Take(const TableShard& table, Batch& batch) {
   return TakeStored(table, batch);
 }
 
-bool ValueScan::TakeKeys(const TableShard& table, absl::Span<const Key> keys,
+bool ValueScan::TakeKeys(const TableShard& table, std::span<const Key> keys,
                          Batch& batch) {
   batch.keys.clear();
   batch.values.clear();

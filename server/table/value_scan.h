@@ -8,12 +8,12 @@
 #include <cstdint>
 #include <functional>
 #include <optional>
+#include <span>
 #include <utility>
 #include <vector>
 
 #include "absl/status/status.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "server/table/table_scan.h"
 #include "server/table/table_shard.h"
 
@@ -59,7 +59,7 @@ class ValueScan {
 
   // Replaces `batch` with the rows of `keys`, without a scan. Returns false if
   // one of them may be evicted. On the strand.
-  static bool TakeKeys(const TableShard& table, absl::Span<const Key> keys,
+  static bool TakeKeys(const TableShard& table, std::span<const Key> keys,
                        Batch& batch);
 
   bool done() const { return done_; }

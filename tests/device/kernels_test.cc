@@ -2,6 +2,7 @@
 #include <bit>
 #include <cmath>
 #include <numeric>
+#include <span>
 #include <vector>
 
 #include "common/base/random.h"
@@ -108,7 +109,7 @@ std::vector<float> SmallIntegers(size_t count) {
 
 std::vector<float> Fetch(Device& device, DeviceFloats from, size_t count) {
   std::vector<float> values(count);
-  device.CopyToHost(from, absl::MakeSpan(values));
+  device.CopyToHost(from, std::span(values));
   return values;
 }
 
@@ -174,7 +175,7 @@ TEST_P(KernelTest, EncodesHalvesAsTheWireCodecs) {
     const kernel::EncodeHalves k{name == "bf16", device.Upload<float>(values),
                                  device.Allocate<uint16_t>(n)};
     device.Launch(n, k);
-    device.CopyToHost(k.out, absl::MakeSpan(actual));
+    device.CopyToHost(k.out, std::span(actual));
     for (size_t i = 0; i < n; ++i) {
       if (std::isnan(values[i])) {
         ASSERT_GT(actual[i] & 0x7fff, k.bf16 ? 0x7f80 : 0x7c00);

@@ -1,6 +1,7 @@
 #include <algorithm>
 #include <cmath>
 #include <map>
+#include <span>
 #include <tuple>
 #include <utility>
 #include <vector>
@@ -75,8 +76,8 @@ class Buffers {
     return named;
   }
 
-  std::vector<absl::Span<const float>> rows;
-  std::vector<absl::Span<float>> gradients;
+  std::vector<std::span<const float>> rows;
+  std::vector<std::span<float>> gradients;
 
  private:
   Values& values_;
@@ -174,7 +175,7 @@ Outcome RunFeatures(const Step& s) {
   out.gradients = b.NamedGradients();
   if (!s.predict) return out;
   out.predictions.resize(s.examples);
-  model->Scores(batch, step, b.rows, absl::MakeSpan(out.predictions));
+  model->Scores(batch, step, b.rows, std::span(out.predictions));
   return out;
 }
 
@@ -241,7 +242,7 @@ TEST_P(ModelTest, DeepFmMatchesAWorkedExample) {
   const FeatureBatch batch{offsets, keys, values, fields, {}};
   const std::vector<std::vector<float>> tables = {
       {3, -1}, {0.5}, {1, 2, 3, -4}, {1, 0, 0, 2}, {1}, {2}, {-3}};
-  const std::vector<absl::Span<const float>> rows(tables.begin(), tables.end());
+  const std::vector<std::span<const float>> rows(tables.begin(), tables.end());
   SparseStep step;
   model->Prepare(batch, step);
   float score = 0;

@@ -1,5 +1,7 @@
 // The input is a safetensors, .npz or .npy file. Once it is open, only the
 // members of an archive can still turn out to be damaged.
+#include <span>
+
 #include "client/import/scales.h"
 #include "common/tensor_file/tensor_file.h"
 #include "tests/fuzz/fuzz_input.h"
@@ -46,7 +48,7 @@ PARAMO_FUZZ_TARGET(tensor_file, const uint8_t* data, size_t size) {
     if (!array.is_float() && !array.is_integer()) continue;
     std::vector<float> values(std::min<uint64_t>(array.elements, 1 << 16));
     auto reader = file->Read(array);
-    PARAMO_CHECK((reader.ok() && reader->Read(absl::MakeSpan(values)).ok()) ||
+    PARAMO_CHECK((reader.ok() && reader->Read(std::span(values)).ok()) ||
                  bytes.starts_with("PK"));
   }
   for (const char* suffix : {"weight", "values"}) {

@@ -6,10 +6,10 @@
 #include <cstddef>
 #include <functional>
 #include <memory>
+#include <span>
 #include <utility>
 
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "common/cuda/module.h"
 #include "common/model/compute.h"
 #include "worker/compute/device_ptr.h"
@@ -60,7 +60,7 @@ class Device {
 
   // The same from any memory. `values` may be reused at once.
   template <typename T>
-  DevicePtr<T> Upload(absl::Span<const T> values) {
+  DevicePtr<T> Upload(std::span<const T> values) {
     T* staged = Stage<T>(values.size());
     if (staged != nullptr) std::copy(values.begin(), values.end(), staged);
     return UploadPinned(staged, values.size());
@@ -74,18 +74,18 @@ class Device {
     DownloadBytes(from.address, count * sizeof(T), pinned, std::move(then));
   }
 
-  // The same, but calls `consume(absl::Span<const T>)` with a temporary copy.
+  // The same, but calls `consume(std::span<const T>)` with a temporary copy.
   template <typename T, typename Consume>
   void Download(DevicePtr<T> from, size_t count, Consume consume) {
     T* staged = Stage<T>(count);
     DownloadPinned(from, count, staged,
-                   [=] { consume(absl::MakeConstSpan(staged, count)); });
+                   [=] { consume(std::span(staged, count)); });
   }
 
   // Downloads into `to` and finishes.
   template <typename T>
-  void CopyToHost(DevicePtr<T> from, absl::Span<T> to) {
-    Download(from, to.size(), [to](absl::Span<const T> values) {
+  void CopyToHost(DevicePtr<T> from, std::span<T> to) {
+    Download(from, to.size(), [to](std::span<const T> values) {
       std::copy(values.begin(), values.end(), to.begin());
     });
     Finish();

@@ -4,6 +4,7 @@
 #include <atomic>
 #include <chrono>
 #include <cmath>
+#include <span>
 #include <thread>
 #include <utility>
 
@@ -121,7 +122,7 @@ std::shared_ptr<float> DeviceGroup::AllocatePinned(size_t floats) {
 }
 
 double DeviceGroup::Gradients(
-    size_t examples, absl::Span<const absl::Span<float>> gradients,
+    size_t examples, std::span<const std::span<float>> gradients,
     const std::function<void(size_t)>& listener,
     absl::FunctionRef<DeviceLosses(const DeviceSlice&)> compute) {
   if (!status().ok()) return NAN;

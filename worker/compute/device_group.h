@@ -7,12 +7,12 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "common/cuda/communicator.h"
 #include "common/model/tensors.h"
 #include "worker/compute/device.h"
@@ -88,8 +88,7 @@ class DeviceGroup {
   // Calls `compute` for each slice of a batch, and writes the sums over the
   // slices to `gradients`. Calls `listener`, unless null, as each one arrives.
   // Returns the mean loss, or NaN after an error.
-  double Gradients(size_t examples,
-                   absl::Span<const absl::Span<float>> gradients,
+  double Gradients(size_t examples, std::span<const std::span<float>> gradients,
                    const std::function<void(size_t)>& listener,
                    absl::FunctionRef<DeviceLosses(const DeviceSlice&)> compute);
 

@@ -1,10 +1,12 @@
 #include "worker/compute/tensor_buffer.h"
 
+#include <span>
+
 #include "worker/compute/tensor_transfers.h"
 
 namespace paramo {
 
-void TensorBuffer::Resize(absl::Span<const size_t> sizes) {
+void TensorBuffer::Resize(std::span<const size_t> sizes) {
   size_t floats = 0;
   for (const size_t size : sizes) floats += PackedFloats(size);
   if (floats > capacity_) Grow(floats);

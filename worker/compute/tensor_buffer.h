@@ -3,9 +3,9 @@
 
 #include <cstddef>
 #include <memory>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/model/aligned_floats.h"
 #include "common/model/tensors.h"
 #include "worker/compute/device_group.h"
@@ -22,7 +22,7 @@ class TensorBuffer {
 
   // Gives the tensors these numbers of floats. If the numbers are those of the
   // previous call, the tensors keep their addresses and values.
-  void Resize(absl::Span<const size_t> sizes);
+  void Resize(std::span<const size_t> sizes);
 
   Tensors tensors() const { return tensors_; }
   ConstTensors const_tensors() const { return const_tensors_; }
@@ -34,8 +34,8 @@ class TensorBuffer {
   std::shared_ptr<float> pinned_;  // shared with TensorTransfers
   AlignedFloats pageable_;         // for the CPU, and after a GPU's error
   size_t capacity_ = 0;
-  std::vector<absl::Span<float>> tensors_;
-  std::vector<absl::Span<const float>> const_tensors_;
+  std::vector<std::span<float>> tensors_;
+  std::vector<std::span<const float>> const_tensors_;
 };
 
 }  // namespace paramo

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <span>
 #include <utility>
 
 #include "common/codec/codec.h"
@@ -21,13 +22,13 @@ std::shared_ptr<float> TensorTransfers::AllocatePinned(Device& device,
 
 template <typename Float>
 Float* TensorTransfers::FindPinned(
-    absl::Span<const absl::Span<Float>> tensors) const {
+    std::span<const std::span<Float>> tensors) const {
   const auto address = [](const float* values) {
     return reinterpret_cast<uintptr_t>(values);
   };
   Float* first = nullptr;
   uintptr_t end = 0;
-  for (const absl::Span<Float> tensor : tensors) {
+  for (const std::span<Float> tensor : tensors) {
     if (tensor.empty()) continue;
     if (first == nullptr) end = address(first = tensor.data());
     if (address(tensor.data()) != end) return nullptr;

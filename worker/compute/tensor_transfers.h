@@ -4,11 +4,11 @@
 #include <cstddef>
 #include <functional>
 #include <memory>
+#include <span>
 #include <string>
 #include <utility>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/model/tensors.h"
 #include "worker/compute/device.h"
 
@@ -20,9 +20,9 @@ constexpr size_t PackedFloats(size_t floats) { return (floats + 63) / 64 * 64; }
 
 // Returns the offset of each tensor once packed, followed by the total size.
 template <typename Float>
-std::vector<size_t> PackedOffsets(absl::Span<const absl::Span<Float>> tensors) {
+std::vector<size_t> PackedOffsets(std::span<const std::span<Float>> tensors) {
   std::vector<size_t> offsets = {0};
-  for (const absl::Span<Float> tensor : tensors) {
+  for (const std::span<Float> tensor : tensors) {
     offsets.push_back(offsets.back() + PackedFloats(tensor.size()));
   }
   return offsets;
@@ -60,7 +60,7 @@ class TensorTransfers {
 
   // Returns the start of the tensors if they are packed and pinned, or null.
   template <typename Float>
-  Float* FindPinned(absl::Span<const absl::Span<Float>> tensors) const;
+  Float* FindPinned(std::span<const std::span<Float>> tensors) const;
   void DownloadHalves(Device& device, DeviceFloats from, Tensors to,
                       std::function<void()> then);
 

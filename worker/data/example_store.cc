@@ -2,9 +2,11 @@
 
 #include <algorithm>
 #include <numeric>
+#include <span>
 #include <utility>
 #include <vector>
 
+#include "absl/types/span.h"
 #include "common/base/status.h"
 #include "worker/data/cache/packed_numbers.h"
 
@@ -112,7 +114,7 @@ absl::Status ExampleStore::Scan(
   return absl::OkStatus();
 }
 
-absl::Status ExampleStore::Fill(absl::Span<const uint64_t> rows,
+absl::Status ExampleStore::Fill(std::span<const uint64_t> rows,
                                 Batch& batch) const {
   RecordFile::Records records;
   PARAMO_RETURN_IF_ERROR(records_.Find(rows, records));

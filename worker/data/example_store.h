@@ -4,9 +4,11 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <span>
 #include <string>
 #include <vector>
 
+#include "absl/types/span.h"
 #include "common/features/example.h"
 #include "common/features/feature_scaler.h"
 #include "common/threads/threads.h"
@@ -55,7 +57,7 @@ class ExampleStore {
       const std::function<absl::Status(size_t places)>& advance = {}) const;
 
   // As Dataset::Fill, for `rows` instead of batch.indices.
-  absl::Status Fill(absl::Span<const uint64_t> rows, Batch& batch) const;
+  absl::Status Fill(std::span<const uint64_t> rows, Batch& batch) const;
 
  private:
   const bool regression_;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <map>
 #include <numeric>
+#include <span>
 
 #include "absl/strings/escaping.h"
 #include "absl/strings/match.h"
@@ -115,7 +116,7 @@ absl::Status FlatModel::Save(const std::string& file,
                              const std::vector<float>& values) const {
   std::vector<OutputArray> arrays;
   std::vector<SparseTable> tables;
-  std::vector<absl::Span<const float>> rows;
+  std::vector<std::span<const float>> rows;
   for (size_t t = 0; t < tensors.size(); ++t) {
     const TensorInfo& tensor = tensors[t];
     if (offsets[t] >= values.size()) continue;

@@ -3,6 +3,7 @@
 // rows, because a site must not reveal which keys it has.
 #pragma once
 
+#include <span>
 #include <string>
 #include <vector>
 
@@ -24,8 +25,8 @@ struct FlatModel {
 
   // One span per tensor, in the model's own order.
   template <typename T>
-  std::vector<absl::Span<T>> Split(T* values) const {
-    std::vector<absl::Span<T>> spans(tensors.size());
+  std::vector<std::span<T>> Split(T* values) const {
+    std::vector<std::span<T>> spans(tensors.size());
     for (size_t t = 0; t < spans.size(); ++t) {
       spans[t] = {values + offsets[t], tensors[t].elements()};
     }

@@ -2,9 +2,11 @@
 
 #include <algorithm>
 #include <cmath>
+#include <span>
 
 #include "common/base/log.h"
 #include "common/base/random.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 #include "common/model/scorer.h"
 #include "worker/data/shares/partition.h"
@@ -16,7 +18,7 @@ namespace {
 absl::Status FillFrom(const Dataset& data,
                       const std::vector<uint32_t>& examples, size_t begin,
                       size_t size_max, Batch& batch) {
-  const auto part = absl::MakeSpan(examples).subspan(begin, size_max);
+  const auto part = SliceUpTo(examples, begin, size_max);
   batch.size = part.size();
   batch.indices.assign(part.begin(), part.end());
   return data.Fill(batch);
@@ -71,14 +73,14 @@ double Learner::SparseGradient(const Batch& batch,
                                const std::vector<float>& values) {
   work_.sparse->Prepare(batch, step_);
   std::vector<std::vector<float>> rows(step_.parts.size());
-  std::vector<absl::Span<float>> gradients(rows.size());
+  std::vector<std::span<float>> gradients(rows.size());
   row_gradients_.resize(rows.size());
   for (size_t t = 0; t < rows.size(); ++t) {
     rows[t] = Gather(t, step_.parts[t].keys, values);
     row_gradients_[t].resize(rows[t].size());
-    gradients[t] = absl::MakeSpan(row_gradients_[t]);
+    gradients[t] = std::span(row_gradients_[t]);
   }
-  const std::vector<absl::Span<const float>> spans(rows.begin(), rows.end());
+  const std::vector<std::span<const float>> spans(rows.begin(), rows.end());
   return work_.sparse->Gradients(batch, step_, spans, gradients);
 }
 

@@ -35,9 +35,9 @@ class PeerModel {
   std::vector<float> values_;
   std::vector<float> gradients_;
   // By tensor.
-  std::vector<absl::Span<float>> value_spans_;
-  std::vector<absl::Span<const float>> parameters_;
-  std::vector<absl::Span<float>> gradient_spans_;
+  std::vector<std::span<float>> value_spans_;
+  std::vector<std::span<const float>> parameters_;
+  std::vector<std::span<float>> gradient_spans_;
 };
 
 }  // namespace paramo

@@ -5,8 +5,8 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 
-#include "absl/types/span.h"
 #include "worker/data/dataset.h"
 #include "worker/data/shares/lanes.h"
 #include "worker/job/job_file.h"
@@ -43,9 +43,9 @@ class StepScale {
 void AdoptGradientScale(uint64_t trained, JobFile& job);
 
 inline void ScaleGradients(float factor,
-                           absl::Span<const absl::Span<float>> tables) {
+                           std::span<const std::span<float>> tables) {
   if (factor == 1) return;
-  for (const absl::Span<float> table : tables) {
+  for (const std::span<float> table : tables) {
     for (float& gradient : table) gradient *= factor;
   }
 }

@@ -3,9 +3,11 @@
 #include <algorithm>
 #include <cmath>
 #include <numeric>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "absl/types/span.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/model/scorer.h"
@@ -200,7 +202,7 @@ class Classifier final : public SparseModel {
   bool warned_of_zeros_ = false;
   bool evaluated_ = false;
   std::vector<float> targets_;
-  absl::Span<const KeyUses> uses_;  // for the next Gradients
+  std::span<const KeyUses> uses_;  // for the next Gradients
 };
 
 }  // namespace

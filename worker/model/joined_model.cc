@@ -1,8 +1,10 @@
 #include "worker/model/joined_model.h"
 
+#include <span>
 #include <utility>
 #include <vector>
 
+#include "absl/types/span.h"
 #include "common/model/joined_rows.h"
 
 namespace paramo {
@@ -11,7 +13,7 @@ namespace {
 // Returns the buffers of the stored tables with the model's indices, in the
 // joined layout of common/model/strided_rows.h.
 template <typename Span>
-std::vector<Span> ListModelBuffers(absl::Span<const Span> stored) {
+std::vector<Span> ListModelBuffers(std::span<const Span> stored) {
   std::vector<Span> buffers = {stored[kWeightTable], stored[kBiasTable], {}};
   for (size_t t = kFirstLayerTable; t <= stored.size(); ++t) {
     buffers.push_back(stored[JoinedIndexOf(t)]);

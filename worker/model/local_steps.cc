@@ -62,7 +62,7 @@ void LocalSteps::Copy(ConstTensors parameters) {
     local_[t].assign(parameters[t].begin(), parameters[t].end());
     gradient_[t].resize(parameters[t].size());
     local_spans_.emplace_back(local_[t]);
-    gradient_spans_.push_back(absl::MakeSpan(gradient_[t]));
+    gradient_spans_.push_back(gradient_[t]);
   }
 }
 

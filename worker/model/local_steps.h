@@ -14,6 +14,7 @@
 
 #include <cstddef>
 #include <vector>
+#include <span>
 
 #include "worker/data/dataset.h"
 #include "worker/model/model.h"
@@ -44,8 +45,8 @@ class LocalSteps {
   Batch piece_;
   std::vector<std::vector<float>> local_;     // the copy
   std::vector<std::vector<float>> gradient_;  // of a piece behind the first
-  std::vector<absl::Span<const float>> local_spans_;
-  std::vector<absl::Span<float>> gradient_spans_;
+  std::vector<std::span<const float>> local_spans_;
+  std::vector<std::span<float>> gradient_spans_;
 };
 
 }  // namespace paramo

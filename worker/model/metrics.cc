@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <span>
 #include <utility>
 #include <vector>
 
@@ -68,7 +69,7 @@ std::string Evaluation::FormatFigures(const char* separator) const {
   return text;
 }
 
-void Metrics::Add(const Batch& batch, absl::Span<const float> outputs) {
+void Metrics::Add(const Batch& batch, std::span<const float> outputs) {
   is_grouped_ |= !batch.groups.empty();
   for (size_t e = 0; e < batch.size; ++e) {
     const double weight = batch.weights.empty() ? 1 : batch.weights[e];

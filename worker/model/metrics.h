@@ -3,10 +3,10 @@
 
 #include <array>
 #include <optional>
+#include <span>
 #include <string>
 
 #include "absl/status/status.h"
-#include "absl/types/span.h"
 #include "worker/data/dataset.h"
 #include "worker/model/evaluation.h"
 #include "worker/model/score_sorter.h"
@@ -21,7 +21,7 @@ class Metrics {
       : regression_(regression), scored_(cache_dir), members_(cache_dir) {}
 
   // Shapes: outputs [batch.size], as ExampleScorer::Score returns them.
-  void Add(const Batch& batch, absl::Span<const float> outputs);
+  void Add(const Batch& batch, std::span<const float> outputs);
 
   // The metric is NaN unless both classes occur with a weight above 0.
   //

@@ -2,7 +2,9 @@
 
 #include <algorithm>
 #include <cmath>
+#include <span>
 
+#include "absl/types/span.h"
 #include "common/base/status.h"
 #include "common/model/strided_rows.h"
 #include "worker/model/initial_weights.h"
@@ -50,8 +52,8 @@ struct RowPenalty {
 // The first epoch takes full steps, as one pass over all data would. Further
 // epochs repeat only this run's rows, and would overwrite the earlier runs.
 void AddRowPenalties(const SparseTable& table, uint64_t seed, uint64_t epoch,
-                     absl::Span<const uint64_t> keys,
-                     absl::Span<const RowPenalty> penalties,
+                     std::span<const uint64_t> keys,
+                     std::span<const RowPenalty> penalties,
                      StridedRows<const float> rows,
                      StridedRows<float> gradients) {
   std::vector<float> centre(table.dim);
@@ -82,7 +84,7 @@ void AddRowPenalties(const SparseTable& table, uint64_t seed, uint64_t epoch,
 // Source: Chapelle, Manavoglu, Rosales 2014 (Laplace approximation).
 void AddPenalty(const ClassifierData& data,
                 const std::vector<SparseTable>& tables, const Batch& batch,
-                const SparseStep& step, absl::Span<const KeyUses> stored,
+                const SparseStep& step, std::span<const KeyUses> stored,
                 ConstRows rows, MutableRows gradients) {
   // Such a run has no uses of keys, and discards its gradients.
   if (data.files.mode == RunFiles::Mode::kRepeat) return;

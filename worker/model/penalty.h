@@ -2,6 +2,7 @@
 // (docs/adr/0030-daily-runs.md).
 #pragma once
 
+#include <span>
 #include <vector>
 
 #include "absl/status/statusor.h"
@@ -15,7 +16,7 @@ namespace paramo {
 //         empty if `data` has the uses of all keys.
 void AddPenalty(const ClassifierData& data,
                 const std::vector<SparseTable>& tables, const Batch& batch,
-                const SparseStep& step, absl::Span<const KeyUses> stored,
+                const SparseStep& step, std::span<const KeyUses> stored,
                 ConstRows rows, MutableRows gradients);
 
 // Returns the summary after a run that ends with `rows` and `evaluation`,

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstring>
+#include <span>
 #include <utility>
 
 #include "common/base/check.h"
@@ -58,7 +59,7 @@ bool PartState::Apply(uint64_t step) {
       record[kStepIndex] = slice.steps[block];
       std::copy_n(values, dim, body);
       std::copy_n(slots, slice.slot_floats, body + dim);
-      Clip(slice.spec.clipping, absl::MakeSpan(gradient, dim));
+      Clip(slice.spec.clipping, std::span(gradient, dim));
       if (slice.rule->Apply({dim, &row, &gradient, 1, factor}) > 0)
         return false;
       slice.steps[block] = record[kStepIndex];

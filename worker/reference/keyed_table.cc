@@ -1,6 +1,7 @@
 #include "worker/reference/keyed_table.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "worker/model/initial_weights.h"
@@ -26,18 +27,18 @@ KeyedTable::KeyedTable(const JobFile& job, const SparseTable& table,
   const size_t width = table_.rule().slot_floats();
   for (size_t row = 0; row < start.keys.size(); ++row) {
     numbers_[start.keys[row]] = row;
-    table_.rule().SetState(
-        row, absl::MakeSpan(start.slots).subspan(row * width, width),
-        start.steps.empty() ? 0 : start.steps[row]);
+    table_.rule().SetState(row,
+                           std::span(start.slots).subspan(row * width, width),
+                           start.steps.empty() ? 0 : start.steps[row]);
   }
   Select(table.keys);
 }
 
-absl::Span<const float> KeyedTable::Select(absl::Span<const uint64_t> keys) {
+std::span<const float> KeyedTable::Select(std::span<const uint64_t> keys) {
   selected_.resize(keys.size());
   selected_rows_.resize(keys.size() * dim_);
   const auto row_of = [this](size_t k) {
-    return absl::MakeSpan(&selected_rows_[k * dim_], dim_);
+    return std::span(&selected_rows_[k * dim_], dim_);
   };
   threads_.ForRanges(keys.size(), kPieceKeys, [&](size_t begin, size_t end) {
     for (size_t k = begin; k < end; ++k) {
@@ -51,7 +52,7 @@ absl::Span<const float> KeyedTable::Select(absl::Span<const uint64_t> keys) {
       if (selected_[k] != kNoRow) {
         std::ranges::copy(table_.Row(selected_[k]), row_of(k).begin());
       } else if (uniform_ > 0) {
-        UniformRow(uniform_, seed_, keys[k], row_of(k));
+        UniformRow(uniform_, seed_, keys[k], {row_of(k).data(), dim_});
       } else {
         std::ranges::fill(row_of(k), 0.0f);
       }
@@ -69,7 +70,7 @@ absl::Span<const float> KeyedTable::Select(absl::Span<const uint64_t> keys) {
   return selected_rows_;
 }
 
-std::vector<float> KeyedTable::Read(absl::Span<const uint64_t> keys) const {
+std::vector<float> KeyedTable::Read(std::span<const uint64_t> keys) const {
   std::vector<float> rows(keys.size() * dim_);
   for (size_t k = 0; k < keys.size(); ++k) {
     numbers_.prefetch(keys[std::min(k + kPrefetchKeys, keys.size() - 1)]);
@@ -97,7 +98,7 @@ TableState KeyedTable::Finish() && {
     if (!last_uses_.empty()) {
       state.last_uses.push_back(row < last_uses_.size() ? last_uses_[row] : 0);
     }
-    const absl::Span<const float> values = table_.Row(row);
+    const std::span<const float> values = table_.Row(row);
     state.values.insert(state.values.end(), values.begin(), values.end());
   }
   table_.TakeValues();  // frees their memory for the slots

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "absl/container/flat_hash_map.h"
@@ -21,16 +22,16 @@ class KeyedTable {
 
   // Returns the rows [keys, dim] of distinct keys, and creates missing rows.
   // The result is valid until the next call.
-  absl::Span<const float> Select(absl::Span<const uint64_t> keys);
+  std::span<const float> Select(std::span<const uint64_t> keys);
   // As in ReferenceTable, for the selected rows.
-  void Contribute(float weight, absl::Span<const float> gradients) {
+  void Contribute(float weight, std::span<const float> gradients) {
     table_.Contribute(weight, selected_, gradients);
   }
   void Close(uint64_t clock) { table_.Close(clock); }
 
   bool Has(uint64_t key) const { return numbers_.contains(key); }
   // Returns rows [keys, dim], with zeros for a key that has no row.
-  std::vector<float> Read(absl::Span<const uint64_t> keys) const;
+  std::vector<float> Read(std::span<const uint64_t> keys) const;
 
   // Returns all rows. They are in the order of table.keys if the model lists
   // its keys, and otherwise in ascending order of keys.

@@ -1,6 +1,7 @@
 #include "worker/reference/reference.h"
 
 #include <numeric>
+#include <span>
 
 #include "common/base/status.h"
 #include "worker/model/initial_weights.h"
@@ -14,9 +15,9 @@ namespace {
 
 using Buffers = std::vector<std::vector<float>>;
 
-std::vector<absl::Span<float>> Spans(Buffers& buffers) {
-  std::vector<absl::Span<float>> spans;
-  for (auto& buffer : buffers) spans.push_back(absl::MakeSpan(buffer));
+std::vector<std::span<float>> Spans(Buffers& buffers) {
+  std::vector<std::span<float>> spans;
+  for (auto& buffer : buffers) spans.push_back(std::span(buffer));
   return spans;
 }
 
@@ -39,7 +40,7 @@ class DenseReference final : public ReferenceModel {
     }
   }
 
-  double Round(absl::Span<const StepInput> inputs, size_t examples,
+  double Round(std::span<const StepInput> inputs, size_t examples,
                uint64_t clock) override {
     double loss = 0;
     for (const StepInput& input : inputs) {
@@ -69,8 +70,8 @@ class DenseReference final : public ReferenceModel {
   }
 
  private:
-  std::vector<absl::Span<const float>> parameters() const {
-    std::vector<absl::Span<const float>> values;
+  std::vector<std::span<const float>> parameters() const {
+    std::vector<std::span<const float>> values;
     for (const ReferenceTable& table : tables_) {
       values.emplace_back(table.values());
     }

@@ -4,10 +4,10 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <span>
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "worker/data/dataset.h"
 #include "worker/job/job_file.h"
 #include "worker/reference/reference.h"
@@ -26,7 +26,7 @@ class ReferenceModel {
   // One batch per rank, in their order; a batch of size 0 is none. Returns the
   // mean loss over the round's `examples`.
   // `clock` counts rounds from 0.
-  virtual double Round(absl::Span<const StepInput> inputs, size_t examples,
+  virtual double Round(std::span<const StepInput> inputs, size_t examples,
                        uint64_t clock) = 0;
 
   virtual absl::StatusOr<Evaluation> Evaluate() = 0;

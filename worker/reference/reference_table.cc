@@ -2,8 +2,10 @@
 
 #include <algorithm>
 #include <cmath>
+#include <span>
 #include <utility>
 
+#include "absl/types/span.h"
 #include "common/base/check.h"
 #include "worker/job/schedule_factor.h"
 
@@ -25,23 +27,23 @@ ReferenceTable::ReferenceTable(const JobFile& job, size_t dim,
       rule_(job.TableRule().name, job.TableRule().params, places_.size(), dim) {
 }
 
-void ReferenceTable::Append(absl::Span<const float> values) {
+void ReferenceTable::Append(std::span<const float> values) {
   values_.insert(values_.end(), values.begin(), values.end());
   places_.resize(values_.size() / dim_);
   rule_.Grow(places_.size());
 }
 
-absl::Span<const float> ReferenceTable::Row(size_t row) const {
-  return absl::MakeConstSpan(values_).subspan(row * dim_, dim_);
+std::span<const float> ReferenceTable::Row(size_t row) const {
+  return std::span(values_).subspan(row * dim_, dim_);
 }
 
-absl::Span<float> ReferenceTable::RowOf(std::vector<float>& floats,
-                                        size_t row) const {
-  return absl::MakeSpan(floats).subspan(row * dim_, dim_);
+std::span<float> ReferenceTable::RowOf(std::vector<float>& floats,
+                                       size_t row) const {
+  return std::span(floats).subspan(row * dim_, dim_);
 }
 
-void ReferenceTable::Contribute(float weight, absl::Span<const uint32_t> rows,
-                                absl::Span<const float> gradients) {
+void ReferenceTable::Contribute(float weight, std::span<const uint32_t> rows,
+                                std::span<const float> gradients) {
   const size_t touched_max =
       std::min(round_.size() + rows.size(), this->rows());
   mean_.resize(std::max(mean_.size(), touched_max * dim_));
@@ -52,14 +54,14 @@ void ReferenceTable::Contribute(float weight, absl::Span<const uint32_t> rows,
       round_.push_back(row);
       places_[row] = static_cast<uint32_t>(round_.size());
     }
-    const absl::Span<float> mean =
+    const std::span<float> mean =
         RowOf(mean_, places_[row] - 1).first(Row(row).size());
     PARAMO_CHECK(gradients.size() >= mean.size());
     for (size_t d = 0; d < mean.size(); ++d) {
       const float g = gradients[d];
       mean[d] = first ? weight * g : std::fma(weight, g, mean[d]);
     }
-    gradients.remove_prefix(mean.size());
+    gradients = gradients.subspan(mean.size());
   }
 }
 
@@ -71,10 +73,10 @@ void ReferenceTable::Close(uint64_t clock) {
       const uint32_t later = round_[std::min(i + kPrefetchRows, end - 1)];
       rule_.Prefetch(later);
       __builtin_prefetch(Row(later).data());
-      const absl::Span<float> values = RowOf(values_, round_[i]);
-      const absl::Span<float> mean = RowOf(mean_, i).first(values.size());
+      const std::span<float> values = RowOf(values_, round_[i]);
+      const std::span<float> mean = RowOf(mean_, i).first(values.size());
       Clip(clipping_, mean);
-      rule_.Apply(round_[i], mean, values, factor);
+      rule_.Apply(round_[i], mean, absl::MakeSpan(values), factor);
     }
   };
   threads_.ForRanges(round_.size(), 1 + kPieceFloats / dim_, apply);
@@ -82,7 +84,7 @@ void ReferenceTable::Close(uint64_t clock) {
   round_.clear();
 }
 
-void Clip(const Clipping& clipping, absl::Span<float> gradient) {
+void Clip(const Clipping& clipping, std::span<float> gradient) {
   if (clipping.value > 0) {
     const auto max = static_cast<float>(clipping.value);
     for (float& g : gradient) g = std::clamp(g, -max, max);

@@ -4,9 +4,9 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "worker/job/job_file.h"
 #include "worker/model/reference_rule.h"
 
@@ -23,22 +23,22 @@ class ReferenceTable {
   std::vector<float> TakeValues() { return std::move(values_); }
   ReferenceRule& rule() { return rule_; }
   size_t rows() const { return places_.size(); }
-  absl::Span<const float> Row(size_t row) const;
+  std::span<const float> Row(size_t row) const;
 
   // Appends rows. Shapes: values [n, dim].
-  void Append(absl::Span<const float> values);
+  void Append(std::span<const float> values);
 
   // Adds one rank's gradients to the round, as servers do it: in the order of
   // ranks, one fused multiply-add per term.
   // Shapes: gradients: of each of `rows` in turn, as long as the row is.
-  void Contribute(float weight, absl::Span<const uint32_t> rows,
-                  absl::Span<const float> gradients);
+  void Contribute(float weight, std::span<const uint32_t> rows,
+                  std::span<const float> gradients);
 
   // The rule's step with the mean, for every row touched; then the next round.
   void Close(uint64_t clock);
 
  private:
-  absl::Span<float> RowOf(std::vector<float>& floats, size_t row) const;
+  std::span<float> RowOf(std::vector<float>& floats, size_t row) const;
 
   const size_t dim_;
   const Clipping clipping_;
@@ -52,6 +52,6 @@ class ReferenceTable {
 };
 
 // Cuts the elements, then the length, of one row's gradient.
-void Clip(const Clipping& clipping, absl::Span<float> gradient);
+void Clip(const Clipping& clipping, std::span<float> gradient);
 
 }  // namespace paramo

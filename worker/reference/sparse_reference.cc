@@ -1,5 +1,6 @@
 // The reference run of sparse models: whole tables in memory.
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "common/base/status.h"
@@ -33,7 +34,7 @@ class SparseReference final : public ReferenceModel {
     model_.Prepare(input.batch, input.keys);
   }
 
-  double Round(absl::Span<const StepInput> inputs, size_t examples,
+  double Round(std::span<const StepInput> inputs, size_t examples,
                uint64_t clock) override {
     double loss = 0;
     for (const StepInput& input : inputs) {
@@ -88,8 +89,8 @@ class SparseReference final : public ReferenceModel {
  private:
   // Of one batch, at the round's parameters, into gradients_.
   double Gradients(const StepInput& input) {
-    std::vector<absl::Span<const float>> rows;
-    std::vector<absl::Span<float>> gradients;
+    std::vector<std::span<const float>> rows;
+    std::vector<std::span<float>> gradients;
     std::vector<std::vector<float>> copies(tables_.size());
     for (size_t t = 0; t < tables_.size(); ++t) {
       const std::vector<uint64_t>& keys = input.keys.parts[t].keys;
@@ -100,7 +101,7 @@ class SparseReference final : public ReferenceModel {
         rows.emplace_back(copies[t]);
       }
       gradients_[t].resize(rows[t].size());
-      gradients.push_back(absl::MakeSpan(gradients_[t]));
+      gradients.push_back(std::span(gradients_[t]));
     }
     const double loss =
         model_.Gradients(input.batch, input.keys, rows, gradients);

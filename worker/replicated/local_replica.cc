@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <bit>
 #include <cstddef>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -99,7 +100,7 @@ absl::Status LocalReplica::Apply(std::span<const float> gradients,
       const auto block = TakeFront(rest, spec.dim);
       padded.assign(block.begin(), block.end());
       padded.resize(spec.dim);
-      Clip(spec.clipping, absl::MakeSpan(padded));
+      Clip(spec.clipping, std::span(padded));
       auto* row = reinterpret_cast<std::byte*>(record);
       const float* gradient = padded.data();
       if (part.rule->Apply({spec.dim, &row, &gradient, 1, factor}) > 0) {

@@ -1,6 +1,7 @@
 #include "worker/step/cluster_tables.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "common/base/status.h"
@@ -97,7 +98,7 @@ std::vector<Tensor> ClusterTables::Tensors(size_t count) const {
 std::vector<std::optional<KeyPlan>> ClusterTables::Plan(
     const SparseModel* model, SparseStep& step) const {
   std::vector<std::optional<KeyPlan>> plans(tables_.size());
-  const auto plan = [&](size_t t) -> absl::Span<const uint32_t> {
+  const auto plan = [&](size_t t) -> std::span<const uint32_t> {
     return plans[t].emplace(table(t), step.parts[t].keys).inverse();
   };
   if (model != nullptr) model->Reorder(plan, step);

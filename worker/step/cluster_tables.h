@@ -50,7 +50,7 @@ class ClusterTables {
   // Appends the table's PullPart or PushPart, unless `values` is empty.
   template <typename Part>
   void AddPart(size_t table, const std::optional<KeyPlan>& plan,
-               absl::Span<float> values, std::vector<Part>& parts) const {
+               std::span<float> values, std::vector<Part>& parts) const {
     if (values.empty()) return;
     const std::span<float> floats(values.data(), values.size());
     parts.push_back(plan ? Part(*plan, floats)

@@ -1,4 +1,5 @@
 #include <utility>
+#include <span>
 
 #include "common/base/status.h"
 #include "worker/compute/tensor_buffer.h"
@@ -42,7 +43,7 @@ class DenseWork final : public StepWork {
         const auto values = values_[side % values_.size()].tensors()[t];
         pull_parts_[side].emplace_back(tensor, std::span<float>(values));
         parameters_[side].emplace_back(values);
-        const absl::Span<float> gradient = gradients_[side].tensors()[t];
+        const std::span<float> gradient = gradients_[side].tensors()[t];
         push_parts_[side].emplace_back(tensor,
                                        std::span<const float>(gradient));
         gradient_spans_[side].push_back(gradient);
@@ -99,8 +100,8 @@ class DenseWork final : public StepWork {
   std::vector<TensorBuffer> values_;
   std::vector<TensorBuffer> gradients_;
   int pulled_side_ = 0;
-  std::vector<absl::Span<const float>> parameters_[kSidesMax];
-  std::vector<absl::Span<float>> gradient_spans_[kSidesMax];
+  std::vector<std::span<const float>> parameters_[kSidesMax];
+  std::vector<std::span<float>> gradient_spans_[kSidesMax];
   std::vector<PullPart> pull_parts_[kSidesMax];
   std::vector<PushPart> push_parts_[kSidesMax];
 };

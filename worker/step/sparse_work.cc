@@ -1,6 +1,7 @@
 #include <algorithm>
 #include <optional>
 #include <utility>
+#include <span>
 
 #include "common/base/fault_point.h"
 #include "common/base/log.h"
@@ -159,7 +160,7 @@ class SparseWork final : public StepWork {
     for (size_t t = 0; t < count_; ++t) {
       PARAMO_ASSIGN_OR_RETURN(all[t], tables_.rows().fetch(t, tables[t].keys));
     }
-    const std::vector<absl::Span<const float>> rows(all.begin(), all.end());
+    const std::vector<std::span<const float>> rows(all.begin(), all.end());
     return SaveRows(file, tables, rows);
   }
 

@@ -40,11 +40,11 @@ StepRows::StepRows(const std::vector<SparseTable>& tables,
       rows_{TensorBuffer(devices), {}},
       gradients_{TensorBuffer(devices), {}} {}
 
-std::vector<absl::Span<float>> StepRows::FitPull(const StepInput& input) {
+std::vector<std::span<float>> StepRows::FitPull(const StepInput& input) {
   return Fit(input, rows_);
 }
 
-std::vector<absl::Span<float>> StepRows::FitPush(const StepInput& input) {
+std::vector<std::span<float>> StepRows::FitPush(const StepInput& input) {
   return Fit(input, gradients_);
 }
 
@@ -76,8 +76,8 @@ void StepRows::CompletePush(const StepInput& input) {
   }
 }
 
-std::vector<absl::Span<float>> StepRows::Fit(const StepInput& input,
-                                             Buffers& buffers) const {
+std::vector<std::span<float>> StepRows::Fit(const StepInput& input,
+                                            Buffers& buffers) const {
   std::vector<size_t> sizes;
   sizes.reserve(tables_.size());
   for (size_t t = 0; t < tables_.size(); ++t) {
@@ -86,11 +86,11 @@ std::vector<absl::Span<float>> StepRows::Fit(const StepInput& input,
   buffers.in_model_order.Resize(sizes);
   buffers.in_plan_order.resize(tables_.size());
   const Tensors tensors = buffers.in_model_order.tensors();
-  std::vector<absl::Span<float>> planned(tensors.begin(), tensors.end());
+  std::vector<std::span<float>> planned(tensors.begin(), tensors.end());
   for (size_t t = 0; t < tables_.size(); ++t) {
     if (input.FindPlaces(t).empty()) continue;
     buffers.in_plan_order[t].resize(sizes[t]);
-    planned[t] = absl::MakeSpan(buffers.in_plan_order[t]);
+    planned[t] = std::span(buffers.in_plan_order[t]);
   }
   return planned;
 }

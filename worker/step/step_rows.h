@@ -2,9 +2,9 @@
 #pragma once
 
 #include <cstddef>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/model/sparse_tables.h"
 #include "common/threads/threads.h"
 #include "worker/compute/tensor_buffer.h"
@@ -23,8 +23,8 @@ class StepRows {
 
   // Return the buffers of the requests, by table and in the order of its plan.
   // For the same input, the buffers keep their addresses and values.
-  std::vector<absl::Span<float>> FitPull(const StepInput& input);
-  std::vector<absl::Span<float>> FitPush(const StepInput& input);
+  std::vector<std::span<float>> FitPull(const StepInput& input);
+  std::vector<std::span<float>> FitPush(const StepInput& input);
 
   // Returns the pulled rows in the model's order.
   ConstRows TakePulled(const StepInput& input);
@@ -39,8 +39,8 @@ class StepRows {
     std::vector<std::vector<float>> in_plan_order;  // by table, if different
   };
 
-  std::vector<absl::Span<float>> Fit(const StepInput& input,
-                                     Buffers& buffers) const;
+  std::vector<std::span<float>> Fit(const StepInput& input,
+                                    Buffers& buffers) const;
 
   const std::vector<SparseTable>& tables_;
   const Threads threads_;

@@ -1,6 +1,7 @@
 // `paramo cluster losses`: lists the recoveries that may have lost acknowledged
 // pushes, and acknowledges them.
 #include <cstdint>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -9,6 +10,7 @@
 #include "client/cli/cluster_control.h"
 #include "client/cli/commands.h"
 #include "client/cli/describe.h"
+#include "common/base/slice.h"
 #include "common/routing/losses.h"
 #include "paramo/v1/cluster.pb.h"
 
@@ -16,7 +18,7 @@ namespace paramo::cli {
 namespace {
 
 JsonValue LossJson(const v1::ClusterState& state, const v1::DataLoss& loss) {
-  const auto names = [&](absl::Span<const uint32_t> ids) {
+  const auto names = [&](std::span<const uint32_t> ids) {
     return JsonValue::Array(ListTableNames(state, ids));
   };
   return JsonValue::Object(
@@ -24,19 +26,19 @@ JsonValue LossJson(const v1::ClusterState& state, const v1::DataLoss& loss) {
        {"time", FormatLossTime(loss)},
        {"cause", DescribeLossCause(loss)},
        {"shards", JsonValue::Array(loss.shards())},
-       {"tables", names(loss.tables())},
-       {"erase_again", names(loss.tables_to_erase_again())}});
+       {"tables", names(SpanOf(loss.tables()))},
+       {"erase_again", names(SpanOf(loss.tables_to_erase_again()))}});
 }
 
 std::string LossText(const v1::ClusterState& state, const v1::DataLoss& loss) {
-  const std::string erased =
-      absl::StrJoin(ListTableNames(state, loss.tables_to_erase_again()), ", ");
+  const std::string erased = absl::StrJoin(
+      ListTableNames(state, SpanOf(loss.tables_to_erase_again())), ", ");
   return absl::StrCat(
       FormatLossTime(loss), ": ", loss.shards_size(), " of ",
       state.shard_count(),
       " shards may have lost acknowledged pushes\n  cause:       ",
       DescribeLossCause(loss), "\n  tables:      ",
-      absl::StrJoin(ListTableNames(state, loss.tables()), ", "),
+      absl::StrJoin(ListTableNames(state, SpanOf(loss.tables())), ", "),
       erased.empty() ? "" : "\n  erase again: ", erased, "\n");
 }
 
@@ -64,7 +66,7 @@ int RunClusterLosses(const Args& args) {
   std::vector<std::string> entries;
   JsonValue json = JsonValue::Array();
   for (const v1::DataLoss& loss : state.losses()) {
-    if (ListTableNames(state, loss.tables()).empty()) continue;
+    if (ListTableNames(state, SpanOf(loss.tables())).empty()) continue;
     ids.push_back(loss.id());
     entries.push_back(LossText(state, loss));
     json.Append(LossJson(state, loss));

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -79,7 +80,7 @@ absl::StatusOr<bool> HasWholeNumbers(const TensorFile& file,
                                      const ArrayHeader& array) {
   std::vector<float> values(std::min(array.elements, kFloatsInspected));
   PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file.Read(array));
-  PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(values)));
+  PARAMO_RETURN_IF_ERROR(reader.Read(std::span(values)));
   std::erase_if(values, [](float value) { return std::isnan(value); });
   return absl::c_all_of(values, [](float x) { return x == std::floor(x); }) &&
          absl::c_any_of(values, [&](float x) { return x != values.front(); });

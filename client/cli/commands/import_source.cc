@@ -3,6 +3,7 @@
 #include <fnmatch.h>
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "absl/strings/match.h"
@@ -114,7 +115,7 @@ absl::StatusOr<std::vector<uint64_t>> ReadKeys(const TensorFile& file,
   while (keys.size() < array.elements) {
     const size_t done = keys.size();
     keys.resize(std::min(array.elements, done + kElementsPerRead));
-    PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(keys).subspan(done)));
+    PARAMO_RETURN_IF_ERROR(reader.Read(std::span(keys).subspan(done)));
   }
   for (size_t i = 0; i < keys.size(); ++i) {
     if (array.kind == ArrayHeader::Kind::kSigned && keys[i] > INT64_MAX) {
@@ -128,7 +129,7 @@ absl::StatusOr<std::vector<uint64_t>> ReadKeys(const TensorFile& file,
 }
 
 absl::Status CheckDistinct(std::vector<uint64_t> keys) {
-  SortByKey(absl::MakeSpan(keys), [](Key key) { return key; });
+  SortByKey(std::span(keys), [](Key key) { return key; });
   const auto repeated = std::adjacent_find(keys.begin(), keys.end());
   if (repeated == keys.end()) return absl::OkStatus();
   return absl::InvalidArgumentError(

@@ -6,13 +6,14 @@
 #include <cerrno>
 #include <cmath>
 #include <memory>
+#include <span>
 
 #include "absl/strings/ascii.h"
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/base/log.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 #include "common/hash/name_key.h"
 #include "common/ranking/queries.h"
@@ -41,7 +42,7 @@ absl::Status NoSuchRow(uint64_t key) {
 // Merges `rows` into `nearest`, the `k` best neighbours so far of the row that
 // has `key` and begins with the values `centre`.
 void MergeNearest(const TableRows& rows, uint64_t key,
-                  absl::Span<const float> centre, size_t k,
+                  std::span<const float> centre, size_t k,
                   std::vector<Neighbour>& nearest) {
   const size_t dim = centre.size();
   const double length = std::sqrt(Dot(centre.data(), centre.data(), dim));
@@ -63,17 +64,17 @@ void MergeNearest(const TableRows& rows, uint64_t key,
 // Pulls the rows of `keys` in batches, and returns the best of them.
 absl::StatusOr<std::vector<Neighbour>> PullAndRank(
     const Table& table, const NeighbourQuery& query,
-    const std::vector<float>& centre, absl::Span<const uint64_t> keys) {
+    const std::vector<float>& centre, std::span<const uint64_t> keys) {
   std::vector<Neighbour> nearest;
   while (!keys.empty()) {
     const auto batch =
-        keys.subspan(0, std::max<size_t>(1, kPullFloats / table.dim()));
+        SliceUpTo(keys, 0, std::max<size_t>(1, kPullFloats / table.dim()));
     PARAMO_ASSIGN_OR_RETURN(const TableRows rows,
                             PullRows(table, {batch.begin(), batch.end()}));
     MergeNearest(rows, query.key,
                  {centre.data(), centre.size() - query.ignored_values}, query.k,
                  nearest);
-    keys.remove_prefix(batch.size());
+    keys = keys.subspan(batch.size());
   }
   return nearest;
 }

@@ -53,6 +53,7 @@
 #include <memory>
 #include <memory_resource>
 #include <set>
+#include <span>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -160,7 +161,7 @@ class Delivery {
   // A reply has come: what it is to be read into.
   Claimed Claim(uint64_t flight, absl::Duration now, Effects& effects);
   // It has been read: results[i] is about claimed.parcels[i].
-  void OnReply(Claimed claimed, absl::Span<const SectionResult> results,
+  void OnReply(Claimed claimed, std::span<const SectionResult> results,
                absl::Duration now, Effects& effects);
   // No reply will come. `never_sent`: the request certainly did not leave.
   void OnFailure(uint64_t flight, const absl::Status& why, bool never_sent,

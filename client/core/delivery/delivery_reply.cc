@@ -1,5 +1,6 @@
 // Delivery: what an answer, or its absence, means for each parcel.
 #include <algorithm>
+#include <span>
 
 #include "absl/strings/str_cat.h"
 #include "client/core/calls/errors.h"
@@ -107,7 +108,7 @@ Claimed Delivery::Claim(uint64_t flight, absl::Duration now, Effects& effects) {
   return claimed;
 }
 
-void Delivery::OnReply(Claimed claimed, absl::Span<const SectionResult> results,
+void Delivery::OnReply(Claimed claimed, std::span<const SectionResult> results,
                        absl::Duration now, Effects& effects) {
   PARAMO_CHECK(claimed.parcels.size() == results.size());
   if (std::any_of(results.begin(), results.end(), IsTrouble)) {

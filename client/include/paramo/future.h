@@ -184,8 +184,7 @@ class PARAMO_NODISCARD Future {
     if (state_ != nullptr) ++state_->futures;
   }
 
-  // Has one return statement, so that the value is constructed in place. GCC 12
-  // takes a second move of a Result for a use of uninitialized memory.
+  // Has one return statement, so that the value is constructed in place.
   T WaitAndTake() {
     while (!wait_for(std::chrono::hours(1))) continue;
     std::unique_lock<std::mutex> lock(state_->mu);

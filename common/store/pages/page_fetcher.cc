@@ -2,8 +2,10 @@
 
 #include <array>
 #include <optional>
+#include <span>
 #include <utility>
 
+#include "common/base/slice.h"
 #include "common/store/pages/page_map.h"
 #include "common/store/pages/page_reader.h"
 #include "common/store/pages/page_store.h"
@@ -44,7 +46,7 @@ class PageFetcher::Batch {
     used_ = 0;
   }
 
-  void ReadDirectly(absl::Span<FileRead> reads) {
+  void ReadDirectly(std::span<FileRead> reads) {
     if (direct_.queue == nullptr) direct_.queue = MakeQueue(/*direct=*/true);
     direct_.queue->Start(reads);
     direct_.queue->Wait(reads);
@@ -58,10 +60,10 @@ class PageFetcher::Batch {
   };
   struct Reads {
     void Start() {
-      if (!reads.empty()) queue->Start(absl::MakeSpan(reads));
+      if (!reads.empty()) queue->Start(std::span(reads));
     }
     void Finish(VisitBlock visit) {
-      if (!reads.empty()) queue->Wait(absl::MakeSpan(reads));
+      if (!reads.empty()) queue->Wait(std::span(reads));
       for (size_t i = 0; i < reads.size(); ++i) {
         const Block& block = blocks[i];
         const absl::string_view read(reads[i].buffer.data(),
@@ -104,7 +106,7 @@ PageFetcher::PageFetcher(const PageStore& store,
 
 PageFetcher::~PageFetcher() = default;
 
-void PageFetcher::Fetch(absl::Span<const Address> pages, Visit visit) {
+void PageFetcher::Fetch(std::span<const Address> pages, Visit visit) {
   reads_.fetch_add(pages.size(), std::memory_order_relaxed);
   const auto on_block = [&](size_t index, absl::string_view bytes) {
     const Address& address = pages[index];
@@ -136,10 +138,10 @@ void PageFetcher::Fetch(absl::Span<const Address> pages, Visit visit) {
   idle_.push_back(std::move(batch));
 }
 
-void PageFetcher::ReadDirectly(absl::Span<FileRead> reads) {
+void PageFetcher::ReadDirectly(std::span<FileRead> reads) {
   std::unique_ptr<Batch> batch = TakeBatch();
   for (size_t at = 0; at < reads.size(); at += kReadsInFlightMax) {
-    batch->ReadDirectly(reads.subspan(at, kReadsInFlightMax));
+    batch->ReadDirectly(SliceUpTo(reads, at, kReadsInFlightMax));
   }
   MutexLock lock(mu_);
   idle_.push_back(std::move(batch));

@@ -9,12 +9,12 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <span>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/base/mutex.h"
 #include "common/store/pages/read_queue.h"
 
@@ -53,7 +53,7 @@ class PageFetcher {
       size_t index, const absl::StatusOr<absl::string_view>& page)>;
 
   // Visits each page once, in any order. The caller keeps the files alive.
-  void Fetch(absl::Span<const Address> pages, Visit visit);
+  void Fetch(std::span<const Address> pages, Visit visit);
 
   struct OpenFile {
     const PageMap* map = nullptr;  // null if only RocksDB can read the file
@@ -65,7 +65,7 @@ class PageFetcher {
   OpenFile Open(const PageFile* file, Use use) const;
 
   // Does any number of direct reads, with many in flight together.
-  void ReadDirectly(absl::Span<FileRead> reads);
+  void ReadDirectly(std::span<FileRead> reads);
 
   // The pages requested since opening, and those that RocksDB had to read.
   uint64_t reads() const { return reads_.load(std::memory_order_relaxed); }

@@ -3,6 +3,7 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <span>
 
 #include <rocksdb/iterator.h>
 
@@ -86,7 +87,7 @@ PageReader::PageReader(const PageStore& store, PageRange range,
       file_(store.fetcher().Open(range.first.file, PageFetcher::Use::kScan)) {}
 
 void PageReader::StartTogether(const PageStore& store,
-                               absl::Span<PageReader* const> readers) {
+                               std::span<PageReader* const> readers) {
   std::vector<PageReader*> started;
   std::vector<FileRead> reads;
   for (PageReader* reader : readers) {
@@ -97,7 +98,7 @@ void PageReader::StartTogether(const PageStore& store,
     reads.push_back(reader->PlanRefill(*block));
   }
   if (reads.empty()) return;
-  store.fetcher().ReadDirectly(absl::MakeSpan(reads));
+  store.fetcher().ReadDirectly(std::span(reads));
   for (size_t i = 0; i < reads.size(); ++i) {
     started[i]->read_ = {reads[i].buffer.data(), reads[i].bytes_read};
   }

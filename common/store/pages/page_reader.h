@@ -6,12 +6,12 @@
 #include <cstdlib>
 #include <memory>
 #include <optional>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/store/pages/page_fetcher.h"
 #include "common/store/pages/sst_format.h"
 
@@ -60,7 +60,7 @@ class PageReader {
   // Fills the buffers of new readers. Fetches keep the disk's queue long, and a
   // merge of small runs would otherwise wait in that queue once for each run.
   static void StartTogether(const PageStore& store,
-                            absl::Span<PageReader* const> readers);
+                            std::span<PageReader* const> readers);
 
   // As RocksPageReader::Next.
   absl::StatusOr<absl::string_view> Next();

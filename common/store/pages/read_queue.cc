@@ -9,6 +9,7 @@
 #include <algorithm>
 #include <array>
 #include <cerrno>
+#include <span>
 
 #include "common/base/check.h"
 #include "common/base/status.h"
@@ -25,7 +26,7 @@ void ReadBlocking(FileRead& read) {
 // background until Wait copies them.
 class CachedReadQueue final : public ReadQueue {
  public:
-  void Start(absl::Span<FileRead> reads) override {
+  void Start(std::span<FileRead> reads) override {
     if (reads.size() == 1) return;
     for (FileRead& read : reads) {
       if (TryReadCached(read)) continue;
@@ -34,7 +35,7 @@ class CachedReadQueue final : public ReadQueue {
     }
   }
 
-  void Wait(absl::Span<FileRead> reads) override {
+  void Wait(std::span<FileRead> reads) override {
     for (FileRead& read : reads) {
       if (read.bytes_read < read.buffer.size()) ReadBlocking(read);
     }
@@ -62,7 +63,7 @@ class DirectReadQueue final : public ReadQueue {
   DirectReadQueue(const DirectReadQueue&) = delete;
   DirectReadQueue& operator=(const DirectReadQueue&) = delete;
 
-  void Start(absl::Span<FileRead> reads) override {
+  void Start(std::span<FileRead> reads) override {
     PARAMO_CHECK(reads.size() <= kReadsInFlightMax);
     std::array<iocb*, kReadsInFlightMax> list{};
     for (size_t i = 0; i < reads.size(); ++i) {
@@ -79,14 +80,14 @@ class DirectReadQueue final : public ReadQueue {
         0, syscall(SYS_io_submit, context_, reads.size(), list.data()));
   }
 
-  void Wait(absl::Span<FileRead> reads) override {
+  void Wait(std::span<FileRead> reads) override {
     for (FileRead& refused : reads.subspan(started_)) ReadBlocking(refused);
     while (started_ > 0) {
       const int64_t done = syscall(SYS_io_getevents, context_, started_,
                                    started_, events_.data(), nullptr);
       if (done < 0 && errno == EINTR) continue;
       PARAMO_CHECK(done >= 0);  // only invalid arguments remain
-      for (const io_event& event : absl::MakeSpan(events_).first(done)) {
+      for (const io_event& event : std::span(events_).first(done)) {
         reads[event.data].bytes_read = std::max<int64_t>(0, event.res);
       }
       started_ -= done;

@@ -4,9 +4,9 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <span>
 
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 
 namespace paramo {
 
@@ -21,7 +21,7 @@ constexpr uint64_t RoundUpToDiskBlock(uint64_t bytes) {
 struct FileRead {
   int fd = -1;
   uint64_t offset = 0;
-  absl::Span<char> buffer;
+  std::span<char> buffer;
   size_t bytes_read = 0;  // short at the end of the file, or after an error
 };
 
@@ -31,8 +31,8 @@ class ReadQueue {
   virtual ~ReadQueue() = default;
 
   // Starts up to kReadsInFlightMax reads. Wait must follow, with the same ones.
-  virtual void Start(absl::Span<FileRead> reads) = 0;
-  virtual void Wait(absl::Span<FileRead> reads) = 0;
+  virtual void Start(std::span<FileRead> reads) = 0;
+  virtual void Wait(std::span<FileRead> reads) = 0;
 };
 
 // Reads through the page cache, on any file system.

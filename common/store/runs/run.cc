@@ -2,9 +2,11 @@
 
 #include <algorithm>
 #include <cstring>
+#include <span>
 #include <utility>
 
 #include "common/base/check.h"
+#include "common/base/slice.h"
 #include "common/store/runs/record.h"
 
 namespace paramo {
@@ -31,11 +33,11 @@ bool IsPlausible(const RunExtent& extent) {
 
 uint32_t Run::PagesUpTo(Key key) const {
   PARAMO_CHECK(first_keys != nullptr);
-  const absl::Span<const Key> keys = FirstKeys();
+  const std::span<const Key> keys = FirstKeys();
   return std::ranges::upper_bound(keys, key) - keys.begin();
 }
 
-void Run::SetFirstKeys(absl::Span<const Key> keys) {
+void Run::SetFirstKeys(std::span<const Key> keys) {
   PARAMO_CHECK(keys.size() == extent.pages);
   auto copy = std::make_shared<Key[]>(keys.size());
   std::ranges::copy(keys, copy.get());
@@ -43,10 +45,10 @@ void Run::SetFirstKeys(absl::Span<const Key> keys) {
 }
 
 // The oldest run has most keys, which then need no other filter.
-uint32_t MayBeStored(absl::Span<const Run> runs, absl::Span<const Key> keys) {
+uint32_t MayBeStored(std::span<const Run> runs, std::span<const Key> keys) {
   uint32_t stored = 0;
   for (const auto part :
-       {runs.subspan(0, 1), runs.subspan(runs.empty() ? 0 : 1)}) {
+       {SliceUpTo(runs, 0, 1), runs.subspan(runs.empty() ? 0 : 1)}) {
     for (size_t i = 0; i < keys.size(); ++i) {
       if ((stored >> i & 1) == 0) PrefetchFilters(part, keys[i]);
     }

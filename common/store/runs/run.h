@@ -4,12 +4,12 @@
 
 #include <cstdint>
 #include <memory>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/store/runs/key_filter.h"
 
@@ -44,24 +44,24 @@ struct Run {
   bool MayContain(uint64_t key_hash) const {
     return filter.MayContain(key_hash);
   }
-  absl::Span<const Key> FirstKeys() const {
+  std::span<const Key> FirstKeys() const {
     return {first_keys.get(), first_keys == nullptr ? 0 : extent.pages};
   }
   // Shapes: keys [extent.pages].
-  void SetFirstKeys(absl::Span<const Key> keys);
+  void SetFirstKeys(std::span<const Key> keys);
   // The number of pages that begin at or below `key`. Needs the index.
   uint32_t PagesUpTo(Key key) const;
 };
 
 // Starts to load what MayContain reads for `key`.
-[[gnu::always_inline]] inline void PrefetchFilters(absl::Span<const Run> runs,
+[[gnu::always_inline]] inline void PrefetchFilters(std::span<const Run> runs,
                                                    Key key) {
   const uint64_t hash = KeyFilter::HashOf(key);
   for (const Run& run : runs) run.filter.Prefetch(hash);
 }
 
 // Bit i is set if some run may have keys[i]. Shapes: at most 32 keys.
-uint32_t MayBeStored(absl::Span<const Run> runs, absl::Span<const Key> keys);
+uint32_t MayBeStored(std::span<const Run> runs, std::span<const Key> keys);
 
 // DATA_LOSS, for an intact page whose keys do not fit its place in a run.
 absl::Status ForeignPageError();

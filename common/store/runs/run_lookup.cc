@@ -3,9 +3,11 @@
 #include <algorithm>
 #include <array>
 #include <cstdint>
+#include <span>
 #include <utility>
 #include <vector>
 
+#include "common/base/slice.h"
 #include "common/base/status.h"
 #include "common/store/pages/page.h"
 #include "common/store/runs/record.h"
@@ -28,7 +30,7 @@ struct Probe {
 };
 
 // Returns the newest of `runs` whose filter accepts the key, or null.
-const Run* NewestAccepting(absl::Span<const Run> runs, Key key) {
+const Run* NewestAccepting(std::span<const Run> runs, Key key) {
   const uint64_t hash = KeyFilter::HashOf(key);
   for (size_t i = runs.size(); i-- > 0;) {
     if (runs[i].MayContain(hash)) return &runs[i];
@@ -37,7 +39,7 @@ const Run* NewestAccepting(absl::Span<const Run> runs, Key key) {
 }
 
 // Probes the newest of `runs` that may have the key, if there is one.
-void AddProbe(absl::Span<const Run> runs, Key key, size_t lookup,
+void AddProbe(std::span<const Run> runs, Key key, size_t lookup,
               std::vector<Probe>& probes) {
   while (const Run* run = NewestAccepting(runs, key)) {
     const uint32_t pages = run->PagesUpTo(key);
@@ -48,16 +50,16 @@ void AddProbe(absl::Span<const Run> runs, Key key, size_t lookup,
 
 // AddProbe for lookups [begin, end). Each level of the indexes has its own loop
 // over a few keys, so that their cache misses overlap.
-std::vector<Probe> FirstProbes(absl::Span<const KeyLookup> lookups,
-                               size_t begin, size_t end) {
+std::vector<Probe> FirstProbes(std::span<const KeyLookup> lookups, size_t begin,
+                               size_t end) {
   constexpr size_t kGroup = 32;
   std::vector<Probe> probes;
   probes.reserve(end - begin);
   for (; begin < end; begin += kGroup) {
-    const auto group = lookups.first(end).subspan(begin, kGroup);
+    const auto group = SliceUpTo(lookups.first(end), begin, kGroup);
     const Run* fetched = nullptr;
     for (const KeyLookup& next :
-         lookups.subspan(begin + group.size(), kGroup)) {
+         SliceUpTo(lookups, begin + group.size(), kGroup)) {
       if (std::exchange(fetched, next.runs.data()) == next.runs.data())
         continue;
       for (const Run& run : next.runs) __builtin_prefetch(&run.filter);
@@ -68,7 +70,7 @@ std::vector<Probe> FirstProbes(absl::Span<const KeyLookup> lookups,
       newest[i] = NewestAccepting(group[i].runs, group[i].key);
       if (newest[i] == nullptr) continue;
       // The first three steps of the binary search.
-      const absl::Span<const Key> keys = newest[i]->FirstKeys();
+      const std::span<const Key> keys = newest[i]->FirstKeys();
       for (size_t eighth = 1; eighth < 8; ++eighth) {
         __builtin_prefetch(keys.data() + keys.size() * eighth / 8);
       }
@@ -93,7 +95,7 @@ absl::StatusOr<PageView> ParsePage(
 // Reads each probed page once. Returns the probes of older runs, for the keys
 // that a filter has accepted wrongly.
 std::vector<Probe> ReadProbes(const PageStore& pages,
-                              absl::Span<const KeyLookup> lookups,
+                              std::span<const KeyLookup> lookups,
                               std::vector<Probe> probes, OnRecord visit) {
   std::ranges::sort(probes, {}, &Probe::place);
   std::vector<PageFetcher::Address> addresses;
@@ -131,7 +133,7 @@ std::vector<Probe> ReadProbes(const PageStore& pages,
 
 }  // namespace
 
-void FindRecords(const PageStore& pages, absl::Span<const KeyLookup> lookups,
+void FindRecords(const PageStore& pages, std::span<const KeyLookup> lookups,
                  OnRecord visit) {
   for (size_t begin = 0; begin < lookups.size(); begin += kLookupsTogether) {
     const size_t end = std::min(begin + kLookupsTogether, lookups.size());

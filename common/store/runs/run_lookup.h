@@ -2,18 +2,18 @@
 #pragma once
 
 #include <cstddef>
+#include <span>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/store/pages/page_store.h"
 #include "common/store/runs/run.h"
 
 namespace paramo {
 
 struct KeyLookup {
-  absl::Span<const Run> runs;  // oldest first; they need an index
+  std::span<const Run> runs;  // oldest first; they need an index
   Key key = 0;
 };
 
@@ -29,7 +29,7 @@ using OnRecord = absl::FunctionRef<void(
 // Threads: any. Blocks on the disk.
 // Cost:    a filter probe per run, and usually one page read per key. The reads
 //          are in flight together, and ascending keys share them.
-void FindRecords(const PageStore& pages, absl::Span<const KeyLookup> lookups,
+void FindRecords(const PageStore& pages, std::span<const KeyLookup> lookups,
                  OnRecord visit);
 
 }  // namespace paramo

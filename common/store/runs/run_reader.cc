@@ -1,6 +1,7 @@
 #include "common/store/runs/run_reader.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "common/base/status.h"
@@ -26,7 +27,7 @@ struct RunCursor::Source {
   size_t next = 0;  // in page
 };
 
-RunCursor::RunCursor(const PageStore& pages, absl::Span<const Run> runs,
+RunCursor::RunCursor(const PageStore& pages, std::span<const Run> runs,
                      Key from, OnPage on_page)
     : pages_(pages),
       from_(from),

@@ -4,11 +4,11 @@
 
 #include <functional>
 #include <memory>
+#include <span>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/store/pages/page.h"
 #include "common/store/pages/page_store.h"
 #include "common/store/runs/run.h"
@@ -23,7 +23,7 @@ class RunCursor {
   using OnPage = std::function<void(size_t run, const PageView& page)>;
 
   // `runs` are oldest first. They need an index unless `from` is 0.
-  RunCursor(const PageStore& pages, absl::Span<const Run> runs, Key from = 0,
+  RunCursor(const PageStore& pages, std::span<const Run> runs, Key from = 0,
             OnPage on_page = nullptr);
   ~RunCursor();
 

@@ -3,6 +3,7 @@
 #include <google/protobuf/stubs/common.h>
 #include <google/protobuf/util/json_util.h>
 
+#include <array>
 #include <utility>
 
 #include "common/base/status.h"
@@ -92,8 +93,8 @@ HttpResponse Dashboard::Route(const HttpRequest& request) {
 v1::Overview Dashboard::FetchOverview(const std::string& job) {
   v1::Overview overview = options_.monitor.ComputeOverview(job);
   if (overview.has_state() &&
-      health::IsInDoubt(overview.state(),
-                        {DescribeThisCoordinator(options_.metrics, {})})) {
+      health::IsInDoubt(overview.state(), std::array{DescribeThisCoordinator(
+                                              options_.metrics, {})})) {
     CorrectOverview(FetchProcesses(overview.state()), overview);
   }
   return overview;

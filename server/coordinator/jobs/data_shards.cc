@@ -1,10 +1,11 @@
 #include "server/coordinator/jobs/data_shards.h"
 
 #include <algorithm>
+#include <span>
 
 #include "absl/strings/str_cat.h"
-#include "absl/types/span.h"
 #include "common/base/limits.h"
+#include "common/base/slice.h"
 #include "paramo/v1/stored.pb.h"
 
 namespace paramo {
@@ -138,8 +139,8 @@ bool DataShards::TakeLowest(WorkerId worker, const IsGone& is_gone,
     batches_done = done;
     break;
   }
-  absl::Span<const uint64_t> candidates = next_;
-  if (plan_.owned && !is_gone) candidates = candidates.subspan(worker, 1);
+  std::span<const uint64_t> candidates = next_;
+  if (plan_.owned && !is_gone) candidates = SliceUpTo(candidates, worker, 1);
   for (uint64_t shard : candidates) {
     if (shard < lowest && MayTake(worker, shard, is_gone)) {
       lowest = shard;

@@ -1,12 +1,15 @@
 #include "server/coordinator/recovery/recovery_records.h"
 
 #include <algorithm>
+#include <array>
 #include <set>
+#include <span>
 #include <utility>
 
 #include "absl/functional/function_ref.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 #include "common/routing/lineage.h"
 #include "common/routing/losses.h"
@@ -24,7 +27,7 @@ constexpr absl::Duration kSaveCommittedPeriod = absl::Seconds(10);
 
 using IdList = google::protobuf::RepeatedField<uint32_t>;
 
-void AddSortedIds(absl::Span<const uint32_t> more, IdList& ids) {
+void AddSortedIds(std::span<const uint32_t> more, IdList& ids) {
   std::set<uint32_t> all(ids.begin(), ids.end());
   all.insert(more.begin(), more.end());
   ids.Assign(all.begin(), all.end());
@@ -52,9 +55,9 @@ bool CanLosePushes(const v1::Table& table, v1::DataLoss::Cause cause) {
 void MergeLoss(const v1::DataLoss& later, v1::DataLoss& loss) {
   loss.set_id(later.id());
   loss.set_cause(std::max(loss.cause(), later.cause()));
-  AddSortedIds(later.shards(), *loss.mutable_shards());
-  AddSortedIds(later.tables(), *loss.mutable_tables());
-  AddSortedIds(later.tables_to_erase_again(),
+  AddSortedIds(SpanOf(later.shards()), *loss.mutable_shards());
+  AddSortedIds(SpanOf(later.tables()), *loss.mutable_tables());
+  AddSortedIds(SpanOf(later.tables_to_erase_again()),
                *loss.mutable_tables_to_erase_again());
 }
 
@@ -84,7 +87,7 @@ absl::Status CheckErasure(const v1::RecordErasureRequest& request,
                                                    sets.size(), " shards, not ",
                                                    request.shards_size()));
   }
-  if (ListTableNames(state, {request.table()}).empty()) {
+  if (ListTableNames(state, std::array{request.table()}).empty()) {
     return absl::NotFoundError(
         absl::StrCat("there is no table with id ", request.table()));
   }
@@ -108,7 +111,7 @@ absl::Status CheckErasure(const v1::RecordErasureRequest& request,
 }  // namespace
 
 std::vector<ShardLoss> ListShardsOfMissing(const v1::ClusterState& state,
-                                           absl::Span<const uint32_t> missing) {
+                                           std::span<const uint32_t> missing) {
   const auto is_missing = [&](const v1::Replica& replica) {
     return std::ranges::contains(missing, replica.server());
   };
@@ -155,7 +158,7 @@ bool RecoveryRecords::SaveCommitted(const ShardEvidence& evidence) {
   return true;
 }
 
-void RecoveryRecords::AddLosses(absl::Span<const ShardLoss> losses,
+void RecoveryRecords::AddLosses(std::span<const ShardLoss> losses,
                                 const v1::ClusterState& state, absl::Time date,
                                 absl::Duration now, ShardEvidence& evidence) {
   v1::DataLoss added;
@@ -181,7 +184,8 @@ void RecoveryRecords::AddLosses(absl::Span<const ShardLoss> losses,
   if (is_recent && !all.empty() && !SharesShard(added, *all.rbegin())) {
     return MergeLoss(added, *all.rbegin());
   }
-  LogWarning("%s", SummarizeLoss(added, ListTableNames(state, added.tables())));
+  LogWarning("%s", SummarizeLoss(
+                       added, ListTableNames(state, SpanOf(added.tables()))));
   *all.Add() = std::move(added);
   if (all.size() <= kLossesKept) return;
   MergeLoss(all[1], all[0]);
@@ -212,7 +216,7 @@ std::vector<uint32_t> RecoveryRecords::UndoErasures(const ShardLoss& loss) {
   return tables;
 }
 
-void RecoveryRecords::Acknowledge(absl::Span<const uint64_t> ids) {
+void RecoveryRecords::Acknowledge(std::span<const uint64_t> ids) {
   RemoveEntries(*cluster_.mutable_losses(), [&](const v1::DataLoss& loss) {
     return std::ranges::contains(ids, loss.id());
   });
@@ -235,7 +239,7 @@ absl::Status RecoveryRecords::AddErasure(
     added.add_lsns(std::max(earlier[shard].lsn, request.shards(shard).lsn()));
   }
   if (all.size() > kErasuresKept) {
-    AddSortedIds(all[0].tables(), *all[1].mutable_tables());
+    AddSortedIds(SpanOf(all[0].tables()), *all[1].mutable_tables());
     all.DeleteSubrange(0, 1);
   }
   evidence.SetErased(ComputeErased());

@@ -3,11 +3,11 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "absl/status/status.h"
 #include "absl/time/time.h"
-#include "absl/types/span.h"
 #include "server/coordinator/placement/shard_evidence.h"
 
 namespace paramo {
@@ -20,7 +20,7 @@ class StoredCluster;
 // The losses of a store that is rebuilt without the `missing` servers, which
 // may have served their shards alone since `state`.
 std::vector<ShardLoss> ListShardsOfMissing(const v1::ClusterState& state,
-                                           absl::Span<const uint32_t> missing);
+                                           std::span<const uint32_t> missing);
 
 // Edits its own fields of the cluster's entry. The owner stores the entry after
 // a change.
@@ -43,10 +43,10 @@ class RecoveryRecords {
   bool SaveCommittedIfDue(const ShardEvidence& evidence, absl::Duration now);
 
   // Records the losses for those of the tables in `state` that they can affect.
-  void AddLosses(absl::Span<const ShardLoss> losses,
+  void AddLosses(std::span<const ShardLoss> losses,
                  const v1::ClusterState& state, absl::Time date,
                  absl::Duration now, ShardEvidence& evidence);
-  void Acknowledge(absl::Span<const uint64_t> ids);
+  void Acknowledge(std::span<const uint64_t> ids);
 
   // Errors: those of Coordinator.RecordErasure
   absl::Status AddErasure(const v1::RecordErasureRequest& request,

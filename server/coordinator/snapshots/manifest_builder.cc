@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <map>
 #include <set>
+#include <span>
 #include <string>
 #include <utility>
 
@@ -64,12 +65,11 @@ bool HasSameHistories(const v1::Manifest& parent,
 std::string NameTables(const std::vector<std::string>& names) {
   constexpr size_t kShownMax = 5;
   const size_t shown = std::min(names.size(), kShownMax);
-  return absl::StrCat(
-      names.size() == 1 ? "table " : "tables ",
-      absl::StrJoin(absl::MakeConstSpan(names).first(shown), ", "),
-      shown < names.size()
-          ? absl::StrCat(" and ", names.size() - shown, " more")
-          : "");
+  return absl::StrCat(names.size() == 1 ? "table " : "tables ",
+                      absl::StrJoin(std::span(names).first(shown), ", "),
+                      shown < names.size()
+                          ? absl::StrCat(" and ", names.size() - shown, " more")
+                          : "");
 }
 
 absl::StatusOr<std::string> AddTables(const v1::CreateSnapshotRequest& request,

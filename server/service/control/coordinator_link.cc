@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <deque>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -11,6 +12,7 @@
 #include "common/base/build.h"
 #include "common/base/fault_point.h"
 #include "common/base/log.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
 #include "common/clock/failure_slack.h"
@@ -104,7 +106,7 @@ void ReportState(const v1::ClusterState& state, v1::ClusterState& report) {
   report.clear_jobs();
 }
 
-void ReportFormerIncarnations(absl::Span<const FormerIncarnation> former,
+void ReportFormerIncarnations(std::span<const FormerIncarnation> former,
                               v1::RegisterServerRequest& request) {
   for (const FormerIncarnation& one : former) {
     v1::FormerIncarnation& added = *request.add_former_incarnations();
@@ -353,7 +355,7 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
                                   ->Heartbeat(&context, request, &reply))));
   if (!reply.closed_sessions().empty()) {
     closed_cursor_ = reply.closed_sessions_cursor();
-    if (on_closed_) on_closed_(reply.closed_sessions());
+    if (on_closed_) on_closed_(SpanOf(reply.closed_sessions()));
   }
   if (options_.on_confirmed) options_.on_confirmed(reply.version(), sent_at);
   FollowDate(reply.date(), sent_at);

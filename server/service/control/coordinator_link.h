@@ -8,6 +8,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <span>
 #include <string>
 #include <thread>
 #include <vector>
@@ -15,7 +16,6 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
-#include "absl/types/span.h"
 #include "common/base/mutex.h"
 #include "common/clock/calendar.h"
 #include "common/clock/clock.h"
@@ -93,7 +93,7 @@ class CoordinatorLink {
   using FillBeat = std::function<void(v1::HeartbeatRequest&)>;
 
   // Gets the sessions whose clients have closed. On the beating thread.
-  using OnClosed = std::function<void(absl::Span<const uint64_t> sessions)>;
+  using OnClosed = std::function<void(std::span<const uint64_t> sessions)>;
 
   // After Register: starts beating and watching.
   void Start(OnState on_state, FillBeat fill_beat, OnClosed on_closed = {});

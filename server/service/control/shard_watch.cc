@@ -1,6 +1,7 @@
 #include "server/service/control/shard_watch.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "server/shard/shard.h"
@@ -34,7 +35,7 @@ void ShardWatch::Sample(const Shard& shard, absl::Duration now) {
   findings_.awaits_others |= awaits_others;
 }
 
-ShardWatch::Findings ShardWatch::Take(absl::Span<Shard* const> shards,
+ShardWatch::Findings ShardWatch::Take(std::span<Shard* const> shards,
                                       absl::Duration elapsed) {
   Findings findings;
   {

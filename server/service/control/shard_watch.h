@@ -3,10 +3,10 @@
 
 #include <atomic>
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "absl/time/time.h"
-#include "absl/types/span.h"
 #include "common/base/mutex.h"
 #include "common/clock/stall_watch.h"
 
@@ -49,7 +49,7 @@ class ShardWatch {
 
   // Returns the findings since the previous call, `elapsed` ago. It never waits
   // for a strand, so it also finds those that are stuck. Threads: one.
-  Findings Take(absl::Span<Shard* const> shards, absl::Duration elapsed);
+  Findings Take(std::span<Shard* const> shards, absl::Duration elapsed);
 
  private:
   struct PerShard {

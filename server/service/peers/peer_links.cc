@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cstring>
 #include <optional>
+#include <span>
 #include <utility>
 
 #include "common/base/build.h"
@@ -281,9 +282,9 @@ void PeerLinks::Pump(const RemotePtr& remote, size_t link) {
       if (reply.ok()) on_reply_(remote->to, *reply);
     };
     const Rope body = EncodePeerMessages(batch.messages);
-    remote->channels[link]->Send(
-        id, Encode(remote->to, id, kMessagesField, body),
-        absl::InfiniteDuration(), std::move(done));
+    remote->channels[link]->Send(id,
+                                 Encode(remote->to, id, kMessagesField, body),
+                                 absl::InfiniteDuration(), std::move(done));
   }
 }
 
@@ -393,7 +394,7 @@ absl::StatusOr<PeerRequestView> ParsePeerRequest(const Rope& rope) {
   return view;
 }
 
-Message WritePeerReply(uint64_t id, absl::Span<const PeerMessage> messages) {
+Message WritePeerReply(uint64_t id, std::span<const PeerMessage> messages) {
   const Rope body = messages.empty() ? Rope() : EncodePeerMessages(messages);
   uint8_t head[kHeadBytesMax];
   uint8_t* out = wire::PutFixed(head, kIdField, id);

@@ -9,12 +9,12 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <span>
 #include <string>
 #include <utility>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
-#include "absl/types/span.h"
 #include "common/base/mutex.h"
 #include "common/transport/client/data_client.h"
 #include "server/replication/message.h"
@@ -126,7 +126,7 @@ absl::StatusOr<PeerRequestView> ParsePeerRequest(const Rope& rope);
 
 // The reply to a PeerRequest with messages, and what came back with it. Errors
 // as above.
-Message WritePeerReply(uint64_t id, absl::Span<const PeerMessage> messages);
+Message WritePeerReply(uint64_t id, std::span<const PeerMessage> messages);
 absl::StatusOr<std::vector<PeerMessage>> ParsePeerReply(const Rope& rope);
 
 }  // namespace paramo

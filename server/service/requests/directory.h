@@ -4,9 +4,9 @@
 
 #include <cstddef>
 #include <memory>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/mem/pool.h"
 #include "common/wire/request.h"
 #include "server/shard/cluster_view.h"
@@ -24,11 +24,11 @@ class RequestDirectory {
   void Clear();
 
   // One for each section, in the order of the request.
-  absl::Span<const SectionDirectory> pushes() const {
-    return absl::MakeConstSpan(sections_).first(push_count_);
+  std::span<const SectionDirectory> pushes() const {
+    return std::span(sections_).first(push_count_);
   }
-  absl::Span<const SectionDirectory> pulls() const {
-    return absl::MakeConstSpan(sections_).subspan(push_count_);
+  std::span<const SectionDirectory> pulls() const {
+    return std::span(sections_).subspan(push_count_);
   }
 
   size_t bytes() const { return VectorBytes(parts_, sections_, ends_); }

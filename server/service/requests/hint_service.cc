@@ -2,12 +2,14 @@
 
 #include <algorithm>
 #include <map>
+#include <span>
 #include <utility>
 
 #include "absl/algorithm/container.h"
 #include "absl/container/flat_hash_set.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/mutex.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 #include "common/routing/routing.h"
 #include "common/wire/hint_limits.h"
@@ -57,12 +59,12 @@ std::map<ShardId, std::vector<Announcement::Part>> PartsByShard(
     const v1::AnnounceRequest& request, const ClusterView& view,
     uint32_t shard_count) {
   std::map<ShardId, std::vector<Announcement::Part>> parts;
-  absl::Span<const Key> rest = request.keys();
+  std::span<const Key> rest = SpanOf(request.keys());
   for (int i = 0; i < request.counts_size(); ++i) {
     const ShardId shard = request.shards(i);
     const TableId table = request.tables(i);
-    const absl::Span<const Key> keys = rest.first(request.counts(i));
-    rest.remove_prefix(keys.size());
+    const std::span<const Key> keys = rest.first(request.counts(i));
+    rest = rest.subspan(keys.size());
     const auto belongs = [&](Key key) {
       return ShardOf(table, key, shard_count) == shard;
     };

@@ -6,6 +6,7 @@
 #include <span>
 #include <utility>
 
+#include "absl/types/span.h"
 #include "common/base/fault_point.h"
 #include "common/base/together.h"
 #include "common/hash/crc32c.h"

@@ -1,6 +1,7 @@
 #include "server/service/startup/replay_plan.h"
 
 #include <algorithm>
+#include <span>
 #include <string>
 #include <utility>
 
@@ -39,7 +40,7 @@ bool HasRecord(const v1::ShardState& state, const RecordHeader& header) {
          StoredHeader(state.tail(static_cast<int>(at))).crc32c == header.crc32c;
 }
 
-const v1::ShardState& StateOf(absl::Span<const v1::ShardState* const> states,
+const v1::ShardState& StateOf(std::span<const v1::ShardState* const> states,
                               ShardId shard) {
   return shard < states.size() && states[shard] != nullptr
              ? *states[shard]
@@ -105,7 +106,7 @@ ShardReplayPlan PlanWithoutHint(const v1::ShardState& state) {
 }  // namespace
 
 absl::StatusOr<Plans> PlanReplay(const LogRecovery& recovery,
-                                 absl::Span<const v1::ShardState* const> states,
+                                 std::span<const v1::ShardState* const> states,
                                  const CommitHints& hints,
                                  const std::set<ShardId>& skipped,
                                  StartupProgress& progress) {
@@ -139,7 +140,7 @@ absl::StatusOr<Plans> PlanReplay(const LogRecovery& recovery,
 
 absl::StatusOr<std::set<ShardId>> FindIncompleteShards(
     const LogRecovery& recovery,
-    absl::Span<const v1::ShardState* const> states) {
+    std::span<const v1::ShardState* const> states) {
   std::set<ShardId> incomplete;
   LogRecoveryReader::Ranges ranges;
   for (const ShardId shard : recovery.shards()) {

@@ -6,10 +6,10 @@
 #pragma once
 
 #include <set>
+#include <span>
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "server/log/record.h"
 #include "server/log/recovery.h"
@@ -45,7 +45,7 @@ struct ShardReplayPlan {
 //
 // Errors: see LogRecoveryReader::Next
 absl::StatusOr<std::vector<ShardReplayPlan>> PlanReplay(
-    const LogRecovery& recovery, absl::Span<const v1::ShardState* const> states,
+    const LogRecovery& recovery, std::span<const v1::ShardState* const> states,
     const CommitHints& hints, const std::set<ShardId>& skipped,
     StartupProgress& progress);
 
@@ -53,7 +53,6 @@ absl::StatusOr<std::vector<ShardReplayPlan>> PlanReplay(
 // neither the log nor the state. Shards beyond `states` have no state.
 // Errors: see LogRecoveryReader::Next
 absl::StatusOr<std::set<ShardId>> FindIncompleteShards(
-    const LogRecovery& recovery,
-    absl::Span<const v1::ShardState* const> states);
+    const LogRecovery& recovery, std::span<const v1::ShardState* const> states);
 
 }  // namespace paramo

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "absl/types/span.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/base/together.h"

@@ -1,11 +1,13 @@
 #include "server/serving/scoring/column_metrics.h"
 
+#include <span>
+
 #include "common/text/unicode.h"
 
 namespace paramo::serving {
 
 void ColumnMetrics::Record(const std::vector<std::string>& names,
-                           absl::Span<const scoring::ValueCounts> counts) {
+                           std::span<const scoring::ValueCounts> counts) {
   const MutexLock lock(mu_);
   for (size_t field = 0; field < names.size(); ++field) {
     const Counters counters = FindCounters(names[field]);

@@ -3,11 +3,11 @@
 #pragma once
 
 #include <cstddef>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/container/flat_hash_map.h"
-#include "absl/types/span.h"
 #include "common/base/mutex.h"
 #include "common/metrics/metrics.h"
 #include "common/scoring/value_counts.h"
@@ -26,7 +26,7 @@ class ColumnMetrics {
 
   // Shapes: names and counts [fields].
   void Record(const std::vector<std::string>& names,
-              absl::Span<const scoring::ValueCounts> counts);
+              std::span<const scoring::ValueCounts> counts);
 
  private:
   struct Counters {

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <atomic>
+#include <span>
 #include <utility>
 
 #include "absl/container/inlined_vector.h"
@@ -48,7 +49,7 @@ Lsn ClosedRound::NewestLsnBefore(const TableShard& table) const {
   return info != nullptr ? info->newest_lsn : table.newest_lsn();
 }
 
-void ClosedRound::ApplySelected(absl::Span<uint32_t> places) {
+void ClosedRound::ApplySelected(std::span<uint32_t> places) {
   const auto other = static_cast<uint32_t>(mean_.rows());
   uint32_t* found = mean_.notes();  // row numbers, by place
   found[other] = kNoRow;

@@ -7,8 +7,8 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 
-#include "absl/types/span.h"
 #include "server/shard/rounds/round_mean.h"
 #include "server/shard/shard_job.h"
 
@@ -33,13 +33,13 @@ class ClosedRound {
   Lsn NewestLsnBefore(const TableShard& table) const;
 
   // See RoundMean::Select.
-  void Select(TableId table, absl::Span<const Key> keys, uint32_t* places) {
+  void Select(TableId table, std::span<const Key> keys, uint32_t* places) {
     mean_.Select(table, keys, places);
   }
   // Applies the selected rows, and replaces each of `places` with the number
   // that the update found for its row, or kNoRow. Until Finish, those can serve
   // as RowLookup::known.
-  void ApplySelected(absl::Span<uint32_t> places);
+  void ApplySelected(std::span<uint32_t> places);
   void Finish();
 
  private:

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <bit>
+#include <span>
 #include <utility>
 
 namespace paramo {
@@ -52,7 +53,7 @@ void KeyNumbers::Reserve(size_t more) {
   }
 }
 
-void KeyNumbers::Add(TableId table, absl::Span<const Key> keys,
+void KeyNumbers::Add(TableId table, std::span<const Key> keys,
                      uint32_t* numbers) {
   uint32_t size = size_;
   for (const Key key : keys) {
@@ -67,7 +68,7 @@ void KeyNumbers::Add(TableId table, absl::Span<const Key> keys,
   size_ = size;
 }
 
-void KeyNumbers::Find(TableId table, absl::Span<const Key> keys,
+void KeyNumbers::Find(TableId table, std::span<const Key> keys,
                       uint32_t* numbers) const {
   for (const Key key : keys) {
     *numbers++ = slots_.empty() ? kNone : slots_[SlotOf(table, key)];

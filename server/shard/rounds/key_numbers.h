@@ -5,7 +5,6 @@
 #include <cstdint>
 #include <span>
 
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/mem/arena.h"
 
@@ -20,8 +19,8 @@ class KeyNumbers {
   void Reserve(size_t more);
 
   // Both write `numbers` [keys.size()]. Find gives kNone for an unknown pair.
-  void Add(TableId table, absl::Span<const Key> keys, uint32_t* numbers);
-  void Find(TableId table, absl::Span<const Key> keys, uint32_t* numbers) const;
+  void Add(TableId table, std::span<const Key> keys, uint32_t* numbers);
+  void Find(TableId table, std::span<const Key> keys, uint32_t* numbers) const;
 
   size_t size() const { return size_; }
   Key key(uint32_t number) const { return keys_[number]; }

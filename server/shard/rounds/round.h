@@ -6,9 +6,9 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "server/shard/rounds/key_numbers.h"
 #include "server/shard/section_task.h"
@@ -18,8 +18,8 @@ namespace paramo {
 // The rows of one table in a contribution.
 struct ContributedRows {
   TableId table = 0;
-  absl::Span<const Key> keys;
-  absl::Span<const float* const> rows;  // as Codec::Floats takes them
+  std::span<const Key> keys;
+  std::span<const float* const> rows;  // as Codec::Floats takes them
   size_t row_bytes = 0;
   const Codec* codec = &F32();  // of rows
   double lr_scale = 1;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <cstring>
+#include <span>
 #include <utility>
 
 #include "common/mem/prefetch.h"
@@ -148,7 +149,7 @@ const RoundMean::TableInfo* RoundMean::Find(TableId table) const {
   return index == table_indices_.end() ? nullptr : &tables_[index->second].info;
 }
 
-void RoundMean::Select(TableId table, absl::Span<const Key> keys,
+void RoundMean::Select(TableId table, std::span<const Key> keys,
                        uint32_t* places) {
   const auto index = table_indices_.find(table);
   if (index == table_indices_.end()) {
@@ -179,8 +180,8 @@ void RoundMean::SelectRest() {
   PrefetchStart(terms_, tables_.back().end);
   for (uint32_t index = 0; index < tables_.size(); ++index) {
     uint32_t end = places_;
-    for (const uint32_t number : absl::MakeConstSpan(
-             order_ + tables_[index].begin, order_ + tables_[index].end)) {
+    for (const uint32_t number : std::span(order_ + tables_[index].begin,
+                                           order_ + tables_[index].end)) {
       const uint32_t term = std::exchange(rows_[number].first_term, kNone);
       selected_keys_[end] = round_.keys.key(number);
       selected_terms_[end] = term;

@@ -5,11 +5,11 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <span>
 
 #include "absl/container/flat_hash_map.h"
 #include "absl/container/inlined_vector.h"
 #include "absl/functional/function_ref.h"
-#include "absl/types/span.h"
 #include "common/mem/arena.h"
 #include "server/shard/rounds/round.h"
 
@@ -20,8 +20,8 @@ namespace paramo {
 struct MeanGradient {
   TableId table = 0;
   TableShard* target = nullptr;  // as in RoundMean::TableInfo
-  absl::Span<const Key> keys;
-  absl::Span<const float* const> rows;
+  std::span<const Key> keys;
+  std::span<const float* const> rows;
   double lr_scale = 1;
 };
 
@@ -46,7 +46,7 @@ class RoundMean {
   // Selected keys of one table.
   struct Selection {
     TableShard* target = nullptr;
-    absl::Span<const Key> keys;
+    std::span<const Key> keys;
     uint32_t first_place = 0;
     uint32_t table_index = 0;
   };
@@ -62,9 +62,9 @@ class RoundMean {
 
   // Selects the rows of `keys`, unless they were selected before. Writes their
   // places to `places` [keys.size()], and kNone if the round has no such row.
-  void Select(TableId table, absl::Span<const Key> keys, uint32_t* places);
+  void Select(TableId table, std::span<const Key> keys, uint32_t* places);
   void SelectRest();
-  absl::Span<const Selection> selected() const { return selected_; }
+  std::span<const Selection> selected() const { return selected_; }
   // [rows() + 1], uninitialized. The caller may keep a number for each place.
   uint32_t* notes() { return notes_; }
 

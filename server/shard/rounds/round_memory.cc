@@ -1,5 +1,6 @@
 #include "server/shard/rounds/round_memory.h"
 
+#include <span>
 #include <utility>
 #include <vector>
 
@@ -75,7 +76,7 @@ void RoundMemory::Spill(Contribution& contribution) {
       next += part.row_bytes;
     }
     part.keys = {keys, part.keys.size()};
-    part.rows = absl::MakeConstSpan(moved->rows).subspan(first);
+    part.rows = std::span(moved->rows).subspan(first);
     part.seams.reset();
   }
   moved->rope =

@@ -1,6 +1,7 @@
 #include "server/shard/rows/announced_rows.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "absl/container/inlined_vector.h"
@@ -23,11 +24,11 @@ class AnnouncedRows::Endangered {
  public:
   struct Part {
     TableShard* table;
-    absl::Span<const Key> keys;
+    std::span<const Key> keys;
     size_t resident;  // the first keys; the others are cold
   };
 
-  Endangered(absl::Span<const TableKeys> announced, size_t key_count) {
+  Endangered(std::span<const TableKeys> announced, size_t key_count) {
     keys_.reserve(key_count);  // the parts point into it
     absl::InlinedVector<RowLookup, 64> lookups;
     for (const auto& [table, keys] : announced) {
@@ -37,11 +38,11 @@ class AnnouncedRows::Endangered {
     for (const auto& [table, keys] : announced) Add(*table, keys, finder);
   }
 
-  absl::Span<const Part> parts() const { return parts_; }
+  std::span<const Part> parts() const { return parts_; }
   size_t key_count() const { return keys_.size(); }
 
  private:
-  void Add(TableShard& table, absl::Span<const Key> keys, RowFinder& finder) {
+  void Add(TableShard& table, std::span<const Key> keys, RowFinder& finder) {
     const RowPool& rows = table.pool(RecordPart::kRows);
     const size_t first = keys_.size();
     absent_.clear();
@@ -60,8 +61,7 @@ class AnnouncedRows::Endangered {
     table.KeepCold(absent_, 0);
     keys_.insert(keys_.end(), absent_.begin(), absent_.end());
     if (keys_.size() == first) return;
-    parts_.push_back(
-        {&table, absl::MakeConstSpan(keys_).subspan(first), resident});
+    parts_.push_back({&table, std::span(keys_).subspan(first), resident});
   }
 
   std::vector<Key> keys_;
@@ -71,11 +71,11 @@ class AnnouncedRows::Endangered {
 
 AnnouncedRows::Protection::~Protection() {
   for (const Part& part : parts) __builtin_prefetch(part.table.get());
-  absl::Span<const Key> rest = keys;
+  std::span<const Key> rest = keys;
   for (const Part& part : parts) {
     part.table->Prefetch(rest.first(part.count));
     for (const Key key : rest.first(part.count)) part.table->Remove(key);
-    rest.remove_prefix(part.count);
+    rest = rest.subspan(part.count);
   }
 }
 
@@ -138,7 +138,7 @@ void AnnouncedRows::FetchGathered() {
   loader_.FetchGathered();
 }
 
-size_t AnnouncedRows::Protect(TableShard& table, absl::Span<const Key> keys,
+size_t AnnouncedRows::Protect(TableShard& table, std::span<const Key> keys,
                               Protection& protection) {
   Protection::Part& part = protection.parts.emplace_back();
   part.table = table.Protect();

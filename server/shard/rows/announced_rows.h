@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <list>
 #include <memory>
+#include <span>
 #include <vector>
 
 #include "absl/container/flat_hash_map.h"
@@ -20,7 +21,7 @@ namespace paramo {
 struct Announcement {
   struct Part {
     TableId table = 0;
-    absl::Span<const Key> keys;  // all of this shard
+    std::span<const Key> keys;  // all of this shard
   };
   uint64_t sender = 0;
   uint64_t sequence = 0;
@@ -78,7 +79,7 @@ class AnnouncedRows {
                         uint64_t bytes_max);
   void FetchGathered();
   // Returns how many of the first keys it has protected.
-  static size_t Protect(TableShard& table, absl::Span<const Key> keys,
+  static size_t Protect(TableShard& table, std::span<const Key> keys,
                         Protection& protection);
 
   ShardTables& tables_;

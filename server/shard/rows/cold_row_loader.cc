@@ -1,6 +1,7 @@
 #include "server/shard/rows/cold_row_loader.h"
 
 #include <algorithm>
+#include <span>
 
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
@@ -34,7 +35,7 @@ void MakeRoom(std::vector<Key>& keys, size_t count) {
 }  // namespace
 
 ColdRowLoader::HeldRows ColdRowLoader::Hold(TableShard& table,
-                                            absl::Span<const Key> keys) {
+                                            std::span<const Key> keys) {
   HeldRows held;
   held.table = table.config().id;
   held.pins = table.Pin(keys, held.missing, held.cold);
@@ -53,9 +54,9 @@ Refusal ColdRowLoader::HoldFor(TableShard& table, TablePart& part,
   const bool again = waited && part.pinned != nullptr;
   if (part.pinned == nullptr) part.pinned = std::make_unique<PinnedRows>();
   // A pinned row may have been deleted, created again and evicted.
-  const absl::Span<const Key> keys = again && table.newest_deletion() == 0
-                                         ? absl::MakeSpan(part.pinned->missing)
-                                         : part.keys;
+  const std::span<const Key> keys = again && table.newest_deletion() == 0
+                                        ? std::span(part.pinned->missing)
+                                        : part.keys;
   HeldRows held = Hold(table, keys);
   part.pinned->pins.Add(std::move(held.pins));
   part.pinned->missing = std::move(held.missing);
@@ -134,7 +135,7 @@ bool ColdRowLoader::ReleaseRecord() {
   return std::exchange(record_ticket_, nullptr) != nullptr;
 }
 
-void ColdRowLoader::Prefetch(absl::Span<const TableKeys> parts,
+void ColdRowLoader::Prefetch(std::span<const TableKeys> parts,
                              uint64_t bytes_max) {
   uint64_t bytes = WantedBytes();
   ForEachCold(parts, [&](const TableKeys& cold) {
@@ -146,7 +147,7 @@ void ColdRowLoader::Prefetch(absl::Span<const TableKeys> parts,
   StartFetch();
 }
 
-bool ColdRowLoader::Gather(absl::Span<const TableKeys> cold,
+bool ColdRowLoader::Gather(std::span<const TableKeys> cold,
                            uint64_t bytes_max) {
   uint64_t bytes = WantedBytes();
   for (const auto& [table, keys] : cold) {
@@ -235,13 +236,13 @@ uint64_t ColdRowLoader::WantedBytes() const {
 }
 
 // Both return whether some of the rows come after the running fetch.
-bool ColdRowLoader::Want(TableId table, absl::Span<const Key> cold) {
+bool ColdRowLoader::Want(TableId table, std::span<const Key> cold) {
   const bool later = AddWanted(table, cold);
   is_due_ = is_due_ || later;
   return later;
 }
 
-bool ColdRowLoader::AddWanted(TableId table, absl::Span<const Key> cold) {
+bool ColdRowLoader::AddWanted(TableId table, std::span<const Key> cold) {
   bool later = false;
   std::vector<Key>* wanted = nullptr;
   for (const Key key : cold) {

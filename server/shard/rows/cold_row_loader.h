@@ -7,6 +7,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <span>
 #include <utility>
 #include <vector>
 
@@ -51,7 +52,7 @@ class ColdRowLoader {
     absl::Status failed;       // the store cannot return one of the rows
   };
   // Pins the resident rows of `keys`.
-  HeldRows Hold(TableShard& table, absl::Span<const Key> keys);
+  HeldRows Hold(TableShard& table, std::span<const Key> keys);
   // The same for a part of a request. `waited`: the request has waited for a
   // fetch since it last asked.
   Refusal HoldFor(TableShard& table, TablePart& part, bool waited);
@@ -72,12 +73,12 @@ class ColdRowLoader {
   bool ReleaseRecord();
   // Requests cold rows without a ticket, unless more than `bytes_max` of rows
   // would then wait to be read.
-  void Prefetch(absl::Span<const TableKeys> parts, uint64_t bytes_max);
+  void Prefetch(std::span<const TableKeys> parts, uint64_t bytes_max);
   void Prefetch(const HeldRows& rows);
   // The same for keys that are known to be cold, but they only join the next
   // fetch that something else starts. Returns whether enough rows wait for a
   // fetch of their own.
-  bool Gather(absl::Span<const TableKeys> cold, uint64_t bytes_max);
+  bool Gather(std::span<const TableKeys> cold, uint64_t bytes_max);
   void FetchGathered();
 
   // Whether a ticket has been granted since the last call.
@@ -116,8 +117,8 @@ class ColdRowLoader {
   uint64_t BytesOf(TableId table, size_t cold_keys) const;
   bool Enter(LoadGate& gate, uint64_t bytes, TicketPtr& ticket);
   uint64_t WantedBytes() const;
-  bool Want(TableId table, absl::Span<const Key> cold);
-  bool AddWanted(TableId table, absl::Span<const Key> cold);
+  bool Want(TableId table, std::span<const Key> cold);
+  bool AddWanted(TableId table, std::span<const Key> cold);
   void StartFetch();
   void Insert(FetchedRows& fetched);
 

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cstring>
 #include <numeric>
+#include <span>
 
 #include "absl/container/fixed_array.h"
 #include "absl/container/inlined_vector.h"
@@ -17,14 +18,14 @@ using RowLookups = absl::InlinedVector<RowLookup, 64>;
 template <typename T>
 using PerKey = absl::FixedArray<T, 1024>;
 
-size_t CountKeys(absl::Span<const PulledPart> parts) {
+size_t CountKeys(std::span<const PulledPart> parts) {
   size_t count = 0;
   for (const auto& [part, table] : parts) count += part->keys.size();
   return count;
 }
 
 // Writes the places of all parts' keys in the round.
-void SelectInRound(absl::Span<const PulledPart> parts, ClosedRound& round,
+void SelectInRound(std::span<const PulledPart> parts, ClosedRound& round,
                    uint32_t* places) {
   for (const auto& [part, table] : parts) {
     round.Select(part->table(), part->keys, places);
@@ -37,7 +38,7 @@ void SelectInRound(absl::Span<const PulledPart> parts, ClosedRound& round,
 // the two share. A part's entries in the vectors begin at its offset among the
 // section's keys.
 struct RefreshCandidates {
-  RefreshCandidates(absl::Span<const PulledPart> parts, size_t key_count,
+  RefreshCandidates(std::span<const PulledPart> parts, size_t key_count,
                     std::optional<Lsn> since, ClosedRound* round)
       : indices(key_count), keys(key_count), known(key_count) {
     static_assert(RoundMean::kNone == kNoRow);
@@ -49,7 +50,7 @@ struct RefreshCandidates {
     lookups.reserve(parts.size());
     size_t offset = 0;
     for (const auto& [part, table] : parts) {
-      absl::Span<const Key> wanted = part->keys;
+      std::span<const Key> wanted = part->keys;
       if (!part->form().plain()) {
         wanted = {};  // GatherState finds its rows
       } else if (ReadsOnlyFromRound({part, table}, since, round)) {
@@ -61,11 +62,11 @@ struct RefreshCandidates {
       lookups.push_back(table->ToRead(wanted, known.data() + offset));
       offset += part->keys.size();
     }
-    if (round != nullptr) round->ApplySelected(absl::MakeSpan(known));
+    if (round != nullptr) round->ApplySelected(std::span(known));
   }
 
   // Moves the entries of the keys that have a place to the front of their part.
-  absl::Span<const Key> KeepShared(absl::Span<const Key> all, size_t offset) {
+  std::span<const Key> KeepShared(std::span<const Key> all, size_t offset) {
     size_t end = offset;
     for (size_t i = 0; i < all.size(); ++i) {
       const uint32_t place = known[offset + i];
@@ -92,12 +93,12 @@ bool ReadsOnlyFromRound(const PulledPart& part, std::optional<Lsn> since,
                                      : round->NewestLsnBefore(*part.table));
 }
 
-void CopyPulledRows(const SectionTask& pull, absl::Span<const PulledPart> parts,
+void CopyPulledRows(const SectionTask& pull, std::span<const PulledPart> parts,
                     ClosedRound* round) {
   PerKey<uint32_t> known(round != nullptr ? CountKeys(parts) : 0);
   if (round != nullptr) {
     SelectInRound(parts, *round, known.data());
-    round->ApplySelected(absl::MakeSpan(known));
+    round->ApplySelected(std::span(known));
   }
   RowLookups lookups;
   lookups.reserve(parts.size());
@@ -123,7 +124,7 @@ void CopyPulledRows(const SectionTask& pull, absl::Span<const PulledPart> parts,
   }
 }
 
-size_t CopyChangedRows(SectionTask& pull, absl::Span<const PulledPart> parts,
+size_t CopyChangedRows(SectionTask& pull, std::span<const PulledPart> parts,
                        std::optional<Lsn> since, ClosedRound* round) {
   const size_t key_count = CountKeys(parts);
   const RefreshCandidates candidates(parts, key_count, since, round);

@@ -2,8 +2,8 @@
 #pragma once
 
 #include <optional>
+#include <span>
 
-#include "absl/types/span.h"
 #include "server/shard/section_task.h"
 #include "server/table/table_shard.h"
 
@@ -23,13 +23,13 @@ bool ReadsOnlyFromRound(const PulledPart& part, std::optional<Lsn> since,
                         const ClosedRound* round);
 
 // `round` may be null. The rows that it has for these keys are applied first.
-void CopyPulledRows(const SectionTask& pull, absl::Span<const PulledPart> parts,
+void CopyPulledRows(const SectionTask& pull, std::span<const PulledPart> parts,
                     ClosedRound* round);
 
 // The same for all parts of a refresh (docs/formats/wire.md): writes the bitmap
 // and the rows that may have changed after record `since`, or all rows if there
 // is none. Sets pull.out_bytes, and returns the number of rows.
-size_t CopyChangedRows(SectionTask& pull, absl::Span<const PulledPart> parts,
+size_t CopyChangedRows(SectionTask& pull, std::span<const PulledPart> parts,
                        std::optional<Lsn> since, ClosedRound* round);
 
 }  // namespace paramo

@@ -1,6 +1,7 @@
 #include "server/shard/rows/row_evictor.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -97,7 +98,7 @@ MemoryNeed RowEvictor::EstimateNeed(const ShardTables& tables) {
 }
 
 Refusal RowEvictor::CheckNewKeys(const TableShard& table,
-                                 absl::Span<const Key> keys,
+                                 std::span<const Key> keys,
                                  bool is_admitted) const {
   const auto is_new = [&](Key key) {
     return table.Find(key) == nullptr && !table.MayBeCold(key);

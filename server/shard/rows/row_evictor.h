@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <optional>
+#include <span>
 #include <vector>
 
 #include "server/shard/refusal.h"
@@ -51,7 +52,7 @@ class RowEvictor {
     return budgeted_.empty() && (memory_ == nullptr || !memory_->exhausted());
   }
   // Refuses a push that adds keys when eviction cannot make room for them.
-  Refusal CheckNewKeys(const TableShard& table, absl::Span<const Key> keys,
+  Refusal CheckNewKeys(const TableShard& table, std::span<const Key> keys,
                        bool is_admitted) const;
   // Returns whether an admitted step is accepted despite that refusal.
   bool HasRoomForSteps() const;

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <atomic>
+#include <span>
 
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
@@ -46,7 +47,7 @@ void RowLimiter::Reset() {
 }
 
 Refusal RowLimiter::CheckNewKeys(const TableShard& table,
-                                 absl::Span<const Key> keys) const {
+                                 std::span<const Key> keys) const {
   if (table.config().max_rows == 0) return {};
   const auto is_full = [&](TableShard::Part part) {
     const auto trim = trims_.find({table.config().id, part});

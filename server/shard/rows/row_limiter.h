@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <map>
 #include <memory>
+#include <span>
 #include <utility>
 #include <vector>
 
@@ -33,7 +34,7 @@ class RowLimiter {
   // Errors: RESOURCE_EXHAUSTED, kOverloaded  the table must drop rows before it
   //                                          takes keys that are not in memory
   Refusal CheckNewKeys(const TableShard& table,
-                       absl::Span<const Key> keys) const;
+                       std::span<const Key> keys) const;
 
   // Returns whether Next has work. The batches of the last Next must have been
   // applied. `now` is in seconds.

@@ -3,9 +3,9 @@
 #pragma once
 
 #include <deque>
+#include <span>
 
 #include "absl/container/flat_hash_set.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/base/limits.h"
 #include "common/base/mutex.h"
@@ -16,7 +16,7 @@ namespace paramo {
 // replays its log applies a session's pushes after the report. Threads: any.
 class ClosedSessions {
  public:
-  void Add(absl::Span<const SessionId> sessions) {
+  void Add(std::span<const SessionId> sessions) {
     MutexLock lock(mu_);
     for (const SessionId session : sessions) {
       if (!sessions_.insert(session).second) continue;

@@ -1,6 +1,7 @@
 #include "server/shard/sessions/session.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "common/base/check.h"
@@ -52,7 +53,7 @@ const Session::Answer& Session::AnswerOf(SeqNo seq) const {
   return recent_->answers[(seq - recent_->first) % kSessionWindow];
 }
 
-void Session::RecordParts(SeqNo seq, absl::Span<const wire::PartReply> parts) {
+void Session::RecordParts(SeqNo seq, std::span<const wire::PartReply> parts) {
   for (const wire::PartReply& part : parts) {
     std::unique_ptr<Parts>& all = Wake().parts;
     if (all == nullptr) all = std::make_unique<Parts>();

@@ -13,6 +13,7 @@
 #include <cstdint>
 #include <map>
 #include <memory>
+#include <span>
 #include <vector>
 
 #include "absl/container/inlined_vector.h"
@@ -73,7 +74,7 @@ class Session {
   size_t applied() const { return applied_; }
   // The parts of a bundle in the window whose results differ from its answer.
   // Their messages are not kept.
-  void RecordParts(SeqNo seq, absl::Span<const wire::PartReply> parts);
+  void RecordParts(SeqNo seq, std::span<const wire::PartReply> parts);
   std::vector<wire::PartReply> PartsOf(SeqNo seq) const;
 
   bool idle() const { return recent_ == nullptr; }

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <numeric>
+#include <span>
 
 namespace paramo {
 namespace {
@@ -33,7 +34,7 @@ SmallMerge SmallMergeOf(ShardId shard) {
   return {.runs_min = 7 + shard % 4, .growth = 5, .bytes_max = UINT64_MAX};
 }
 
-uint64_t Sum(absl::Span<const uint64_t> bytes) {
+uint64_t Sum(std::span<const uint64_t> bytes) {
   return std::accumulate(bytes.begin(), bytes.end(), uint64_t{0});
 }
 
@@ -47,7 +48,7 @@ double Ramp(double value, double from, double to) {
   return std::clamp((value - from) / (to - from), 0.0, 1.0);
 }
 
-MergeRange LongestSimilar(absl::Span<const uint64_t> run_bytes,
+MergeRange LongestSimilar(std::span<const uint64_t> run_bytes,
                           SmallMerge rule) {
   MergeRange best;
   for (size_t end = run_bytes.size(); end >= rule.runs_min; --end) {
@@ -68,7 +69,7 @@ MergeRange LongestSimilar(absl::Span<const uint64_t> run_bytes,
   return best;
 }
 
-MergeRange CheapestNeighbours(absl::Span<const uint64_t> run_bytes,
+MergeRange CheapestNeighbours(std::span<const uint64_t> run_bytes,
                               size_t count) {
   size_t best = 0;
   for (size_t begin = 1; begin + count <= run_bytes.size(); ++begin) {
@@ -90,9 +91,8 @@ class MergePolicy::Selection {
 
   // Returns whether the merge was added.
   bool Offer(TableShardId id, const Runs& runs, MergeRange range) {
-    const uint64_t bytes =
-        Sum(absl::MakeConstSpan(runs.bytes)
-                .subspan(range.begin, range.end - range.begin));
+    const uint64_t bytes = Sum(
+        std::span(runs.bytes).subspan(range.begin, range.end - range.begin));
     if (bytes > room_bytes_) return false;
     is_full_ = !merges_.empty() && bytes_ + bytes > bytes_max_;
     if (is_full_) return false;
@@ -220,7 +220,7 @@ void MergePolicy::SelectTurns(Selection& selection) {
 }
 
 std::set<uint64_t> MergePolicy::ChooseFilesToEmpty(
-    absl::Span<const File> files, const MoveLimits& limits) const {
+    std::span<const File> files, const MoveLimits& limits) const {
   std::vector<File> sparse;
   uint64_t wasted = 0;
   for (const File& file : files) {

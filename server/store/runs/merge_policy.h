@@ -6,10 +6,10 @@
 #include <cstdint>
 #include <map>
 #include <set>
+#include <span>
 #include <utility>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "server/store/shard_flush.h"
 
 namespace paramo {
@@ -72,7 +72,7 @@ class MergePolicy {
     uint64_t room_bytes = 0;
   };
   // Returns the mostly obsolete files whose live runs should be moved out.
-  std::set<uint64_t> ChooseFilesToEmpty(absl::Span<const File> files,
+  std::set<uint64_t> ChooseFilesToEmpty(std::span<const File> files,
                                         const MoveLimits& limits) const;
 
   // How far merging is behind: 0 while it keeps up, and 1 once a table shard

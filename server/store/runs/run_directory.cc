@@ -1,6 +1,7 @@
 #include "server/store/runs/run_directory.h"
 
 #include <algorithm>
+#include <span>
 #include <tuple>
 
 #include "absl/algorithm/container.h"
@@ -21,15 +22,15 @@ uint64_t IndexBytes(const Run& run) {
   return run.extent.pages * kIndexBytesPerPage + run.filter.bytes();
 }
 
-std::vector<uint64_t> SizesOf(absl::Span<const Run> runs) {
+std::vector<uint64_t> SizesOf(std::span<const Run> runs) {
   std::vector<uint64_t> sizes;
   for (const Run& run : runs) sizes.push_back(run.extent.bytes);
   return sizes;
 }
 
-absl::Span<const Run> NewerThan(uint64_t sequence, absl::Span<const Run> runs) {
+std::span<const Run> NewerThan(uint64_t sequence, std::span<const Run> runs) {
   while (!runs.empty() && runs.front().sequence <= sequence) {
-    runs.remove_prefix(1);
+    runs = runs.subspan(1);
   }
   return runs;
 }
@@ -113,9 +114,9 @@ void RunDirectory::Count(TableId table, const RunSet& set, int sign) {
 }
 
 // Runs that were added during a long merge are merged beside it.
-absl::Span<const Run> RunDirectory::FreeRuns(TableShardId id,
-                                             const Entry& entry) const {
-  absl::Span<const Run> runs = NewerThan(entry.damaged_up_to, entry.set->runs);
+std::span<const Run> RunDirectory::FreeRuns(TableShardId id,
+                                            const Entry& entry) const {
+  std::span<const Run> runs = NewerThan(entry.damaged_up_to, entry.set->runs);
   for (auto claim = claimed_.lower_bound({id, 0});
        claim != claimed_.end() && claim->first == id; ++claim) {
     runs = NewerThan(claim->second, runs);
@@ -129,13 +130,13 @@ void RunDirectory::Review(TableShardId id) {
   const Entry& entry = found->second;
   MergePolicy::Runs runs = {.bytes = SizesOf(FreeRuns(id, entry)),
                             .use = *entry.use};
-  absl::Span<const Run> older = NewerThan(entry.damaged_up_to, entry.set->runs);
-  older.remove_suffix(runs.bytes.size());
+  std::span<const Run> older = NewerThan(entry.damaged_up_to, entry.set->runs);
+  older = older.first(older.size() - runs.bytes.size());
   for (const Run& run : older) runs.merging_bytes += run.extent.bytes;
   policy_.Set(id, std::move(runs));
 }
 
-void RunDirectory::Claim(absl::Span<const MergeTask> tasks) {
+void RunDirectory::Claim(std::span<const MergeTask> tasks) {
   for (const MergeTask& task : tasks) {
     claimed_.emplace(task.id, task.inputs.back().sequence);
     Review(task.id);
@@ -198,7 +199,7 @@ std::vector<MergeTask> RunDirectory::ClaimMerges(uint64_t bytes_max,
   if (tasks.empty()) {
     for (const auto& [id, range] : policy_.Choose(bytes_max, room_bytes)) {
       const Entry& entry = entries_.at(id);
-      const absl::Span<const Run> runs = FreeRuns(id, entry);
+      const std::span<const Run> runs = FreeRuns(id, entry);
       tasks.push_back(
           {.id = id,
            .inputs = {runs.begin() + range.begin, runs.begin() + range.end},

@@ -7,6 +7,7 @@
 #include <memory>
 #include <optional>
 #include <set>
+#include <span>
 #include <utility>
 #include <vector>
 
@@ -121,10 +122,10 @@ class RunDirectory {
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Count(TableId table, const RunSet& set, int sign)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  absl::Span<const Run> FreeRuns(TableShardId id, const Entry& entry) const
+  std::span<const Run> FreeRuns(TableShardId id, const Entry& entry) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Review(TableShardId id) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void Claim(absl::Span<const MergeTask> tasks)
+  void Claim(std::span<const MergeTask> tasks)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   std::vector<MergeTask> PlanMoves(const MergePolicy::MoveLimits& limits) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <numbers>
+#include <span>
 
 namespace paramo {
 namespace {
@@ -24,7 +25,7 @@ double ObsoleteBytes(const GenerationSize& size) {
 
 // Whether the runs could outgrow `spare_bytes` before the rewriting, at `rate`
 // bytes for each changed one, has reached enough obsolete records.
-bool MustRewriteNow(absl::Span<const GenerationSize> generations,
+bool MustRewriteNow(std::span<const GenerationSize> generations,
                     double spare_bytes, double rate) {
   double slack = rate * spare_bytes;
   for (const GenerationSize& size : generations) {
@@ -52,7 +53,7 @@ uint64_t RewritePace::Plan(const Facts& facts) {
   credit_bytes_ += rate * static_cast<double>(facts.changed_bytes);
 
   uint64_t planned = 0;
-  for (auto rest = facts.generations; !rest.empty(); rest.remove_prefix(1)) {
+  for (auto rest = facts.generations; !rest.empty(); rest = rest.subspan(1)) {
     const auto cost = static_cast<double>(rest.front().live_bytes);
     if (cost > 0 && stored <= room * live) {
       if (!MustRewriteNow(rest, ratio * live - stored, rate)) break;

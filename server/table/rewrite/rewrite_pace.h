@@ -3,8 +3,8 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 
-#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "server/table/rewrite/generations.h"
 
@@ -15,9 +15,9 @@ class RewritePace {
  public:
   // As they are once the sweep's changed rows are stored.
   struct Facts {
-    absl::Span<const GenerationSize> generations;  // closed, oldest first
-    uint64_t run_bytes = 0;                        // of all runs
-    uint64_t live_bytes = 0;                       // of all current records
+    std::span<const GenerationSize> generations;  // closed, oldest first
+    uint64_t run_bytes = 0;                       // of all runs
+    uint64_t live_bytes = 0;                      // of all current records
     uint64_t changed_bytes = 0;  // of the rows that changed or were deleted
     double room_ratio = 0;       // see RowStore::SetRoomRatio
   };

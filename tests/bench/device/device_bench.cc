@@ -3,6 +3,7 @@
 #include <array>
 #include <chrono>
 #include <cstdio>
+#include <span>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
@@ -48,7 +49,7 @@ absl::Status Run() {
   std::vector<float> ones(kFloats, 1);
   Time(device, "upload and download 8 MiB", [&] {
     device.Reset();
-    device.CopyToHost(device.Upload<float>(ones), absl::MakeSpan(ones));
+    device.CopyToHost(device.Upload<float>(ones), std::span(ones));
   });
   Time(device, "upload and sort the keys", [&] {
     device.Reset();

@@ -15,7 +15,6 @@
 #include <stdexcept>
 #include <thread>
 
-#include "absl/types/span.h"
 #include "tests/integration/client/counting_client.h"
 
 namespace paramo {
@@ -156,7 +155,7 @@ TEST(ClientLifetimeTest, AnInputTakesOverAVectorWithoutACopy) {
 
 TEST(ClientLifetimeTest, AnInputBorrowsNamedArraysAndStandardViews) {
   const std::vector<float> values = {1, 2};
-  const absl::Span<const float> named = values;
+  const std::span<const float> named = values;
   for (const InputSpan<float>& input :
        {InputSpan<float>(values), InputSpan<float>(named),
         InputSpan<float>(std::span(values))}) {
@@ -195,8 +194,8 @@ TEST(ClientLifetimeTest, ADroppedPushOfATemporaryAbslSpanKeepsItsGradient) {
   {
     const BorrowedArrays arrays;
     for (int push = 0; push < kPushes; ++push) {
-      const auto dropped = client.table.PushAsync(
-          absl::MakeConstSpan(arrays.keys), absl::MakeConstSpan(arrays.grads));
+      const auto dropped = client.table.PushAsync(std::span(arrays.keys),
+                                                  std::span(arrays.grads));
     }
   }
   servers.Signal(0, SIGCONT);

@@ -1,6 +1,7 @@
 #include "worker/data/bad_rows/bad_row_guard.h"
 
 #include <algorithm>
+#include <span>
 
 #include "absl/strings/str_cat.h"
 #include "worker/data/files/example_files.h"
@@ -17,7 +18,7 @@ constexpr uint64_t kEstimateBadRowsMin = 10'000;
 }  // namespace
 
 BadRowGuard::BadRowGuard(const BadRowLimit& limit,
-                         absl::Span<const DataBlock> blocks)
+                         std::span<const DataBlock> blocks)
     : limit_(limit) {
   for (const DataBlock& block : blocks) all_bytes_ += block.bytes;
 }

@@ -3,9 +3,9 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 
 #include "absl/status/status.h"
-#include "absl/types/span.h"
 #include "common/features/example.h"
 #include "worker/data/bad_rows/bad_row_report.h"
 #include "worker/data/formats/bad_row.h"
@@ -16,7 +16,7 @@ namespace paramo {
 class BadRowGuard {
  public:
   // `blocks` are those of all data.
-  BadRowGuard(const BadRowLimit& limit, absl::Span<const DataBlock> blocks);
+  BadRowGuard(const BadRowLimit& limit, std::span<const DataBlock> blocks);
 
   void StartBlock(const DataBlock& block);
   // Takes the examples of a piece, and the progress of ExamplePiece::Finish.

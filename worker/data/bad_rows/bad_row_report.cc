@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <numeric>
+#include <span>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
@@ -63,8 +64,7 @@ bool TakeBlockBadRows(absl::string_view& record, BlockBadRows& block) {
 
 // Returns "file:line: problem" for the first few rows of each cause.
 std::vector<std::string> ListFirstPlaces(
-    absl::Span<const DataBlock> blocks,
-    absl::Span<const BlockBadRows> skipped) {
+    std::span<const DataBlock> blocks, std::span<const BlockBadRows> skipped) {
   std::vector<std::string> texts;
   BadRowCounts listed;
   uint64_t lines_before = 0;  // in the same file
@@ -126,7 +126,7 @@ void KeepFirstPlaces(std::vector<BlockBadRows>& blocks) {
   }
 }
 
-std::string EncodeBadRows(absl::Span<const BlockBadRows> blocks) {
+std::string EncodeBadRows(std::span<const BlockBadRows> blocks) {
   using record_bytes::Put;
   std::string record;
   for (const BlockBadRows& block : blocks) {
@@ -162,7 +162,7 @@ std::string DescribeLimit(const BadRowLimit& limit) {
 }
 
 absl::StatusOr<BadRowCounts> ReportBadRows(
-    absl::Span<const DataBlock> blocks, absl::Span<const BlockBadRows> skipped,
+    std::span<const DataBlock> blocks, std::span<const BlockBadRows> skipped,
     uint64_t examples, const BadRowLimit& limit) {
   BadRowCounts counts;
   for (const BlockBadRows& block : skipped) {

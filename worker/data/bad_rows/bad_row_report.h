@@ -3,13 +3,13 @@
 
 #include <array>
 #include <cstdint>
+#include <span>
 #include <string>
 #include <utility>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/features/example.h"
 #include "worker/data/formats/bad_row.h"
 
@@ -51,7 +51,7 @@ struct BlockBadRows {
 // places of each cause.
 void KeepFirstPlaces(std::vector<BlockBadRows>& blocks);
 
-std::string EncodeBadRows(absl::Span<const BlockBadRows> blocks);
+std::string EncodeBadRows(std::span<const BlockBadRows> blocks);
 // Errors: DATA_LOSS
 absl::StatusOr<std::vector<BlockBadRows>> DecodeBadRows(
     absl::string_view record);
@@ -64,7 +64,7 @@ std::string DescribeLimit(const BadRowLimit& limit);
 // Shapes: skipped [n], for the first n blocks.
 // Errors: INVALID_ARGUMENT if the skipped rows exceed `limit`.
 absl::StatusOr<BadRowCounts> ReportBadRows(
-    absl::Span<const DataBlock> blocks, absl::Span<const BlockBadRows> skipped,
+    std::span<const DataBlock> blocks, std::span<const BlockBadRows> skipped,
     uint64_t examples, const BadRowLimit& limit);
 
 }  // namespace paramo

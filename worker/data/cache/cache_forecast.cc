@@ -3,6 +3,7 @@
 #include <sys/statvfs.h>
 
 #include <optional>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_format.h"
@@ -47,7 +48,7 @@ std::string DescribeRoom(double bytes) {
 }  // namespace
 
 CacheForecast::CacheForecast(std::string cache_dir,
-                             absl::Span<const DataBlock> blocks, size_t shares,
+                             std::span<const DataBlock> blocks, size_t shares,
                              bool counts_keys)
     : cache_dir_(std::move(cache_dir)),
       shares_(shares),

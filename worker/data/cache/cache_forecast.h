@@ -2,10 +2,10 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <string>
 
 #include "absl/status/status.h"
-#include "absl/types/span.h"
 #include "worker/data/files/example_files.h"
 
 namespace paramo {
@@ -16,7 +16,7 @@ class CacheForecast {
  public:
   // The worker expects to read one of `shares` equal parts of `blocks`.
   // With `counts_keys`, model.l2 later writes its counts to the same folder.
-  CacheForecast(std::string cache_dir, absl::Span<const DataBlock> blocks,
+  CacheForecast(std::string cache_dir, std::span<const DataBlock> blocks,
                 size_t shares, bool counts_keys = false);
 
   // Takes the totals so far. Logs once, when the cache outgrows memory, and as

@@ -1,6 +1,7 @@
 #include "worker/data/cache/feature_packer.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "common/base/random.h"
@@ -38,7 +39,7 @@ uint64_t KeyOfText(uint64_t column_key, absl::string_view text) {
 }
 
 // A list starts with twice its length, plus one if the list is text.
-void PackList(absl::Span<const Feature> items, absl::string_view cell,
+void PackList(std::span<const Feature> items, absl::string_view cell,
               char*& out) {
   if (!cell.empty() && cell.size() < items.size() * kKeyBytes) {
     packed::WriteVarint(2 * cell.size() + 1, out);
@@ -49,7 +50,7 @@ void PackList(absl::Span<const Feature> items, absl::string_view cell,
   for (const Feature& item : items) packed::Write(item.key, out);
 }
 
-char* PackIndexed(absl::Span<const Feature> features, char* out) {
+char* PackIndexed(std::span<const Feature> features, char* out) {
   for (uint64_t last = 0; const Feature& feature : features) {
     packed::WriteVarint(feature.key - std::exchange(last, feature.key), out);
     char* const form = out++;
@@ -65,7 +66,7 @@ FeaturePacker::FeaturePacker(const ExampleFormat& format)
       singles_(format.numeric.size() + format.categorical.size()),
       keys_(ComputeColumnKeys(format)) {}
 
-bool FeaturePacker::CanPack(absl::Span<const Feature> features) const {
+bool FeaturePacker::CanPack(std::span<const Feature> features) const {
   if (keys_.empty()) return true;
   size_t categories = 0;
   for (size_t least = 0; const Feature& feature : features) {
@@ -77,8 +78,8 @@ bool FeaturePacker::CanPack(absl::Span<const Feature> features) const {
   return categories == format_.categorical.size();
 }
 
-absl::string_view FeaturePacker::Pack(absl::Span<const Feature> features,
-                                      absl::Span<const absl::string_view> cells,
+absl::string_view FeaturePacker::Pack(std::span<const Feature> features,
+                                      std::span<const absl::string_view> cells,
                                       std::string& buffer) const {
   constexpr size_t kItemBytesMax = packed::kVarintBytesMax + 1 + sizeof(float);
   const size_t bytes_max = (1 + features.size() + keys_.size()) * kItemBytesMax;
@@ -90,14 +91,14 @@ absl::string_view FeaturePacker::Pack(absl::Span<const Feature> features,
   return {buffer.data(), static_cast<size_t>(out - buffer.data())};
 }
 
-char* FeaturePacker::PackColumns(absl::Span<const Feature> features,
-                                 absl::Span<const absl::string_view> cells,
+char* FeaturePacker::PackColumns(std::span<const Feature> features,
+                                 std::span<const absl::string_view> cells,
                                  char* out) const {
   const uint32_t numeric = format_.numeric.size();
   const uint32_t singles = singles_;
   char* const tags = out;
   out = std::fill_n(out, (singles + 1) / 2, '\0');
-  const Feature* next = features.begin();
+  auto next = features.begin();
   const auto set_tag = [tags](uint32_t field, unsigned tag) {
     tags[field / 2] |= tag << (field % 2 * 4);
   };
@@ -116,12 +117,11 @@ char* FeaturePacker::PackColumns(absl::Span<const Feature> features,
     out += bytes;
   }
   for (uint32_t field = singles_; field < keys_.size(); ++field) {
-    const Feature* const first = next;
+    const auto first = next;
     while (next != features.end() && next->field == field) ++next;
     // Parsing a list again in every epoch would be slow.
     const bool as_text = !cells.empty() && !IsListCell(cells[field], format_);
-    PackList(absl::MakeConstSpan(first, next), as_text ? cells[field] : "",
-             out);
+    PackList(std::span(first, next), as_text ? cells[field] : "", out);
   }
   return out;
 }

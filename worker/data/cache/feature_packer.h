@@ -3,11 +3,11 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/features/example.h"
 #include "worker/data/dataset.h"
 
@@ -27,11 +27,11 @@ class FeaturePacker {
 
   // Whether the fields ascend, and each categorical field has one feature. That
   // is true of what the readers return.
-  bool CanPack(absl::Span<const Feature> features) const;
+  bool CanPack(std::span<const Feature> features) const;
 
   // Requires CanPack. `cells` are as in Example. Returns a part of `buffer`.
-  absl::string_view Pack(absl::Span<const Feature> features,
-                         absl::Span<const absl::string_view> cells,
+  absl::string_view Pack(std::span<const Feature> features,
+                         std::span<const absl::string_view> cells,
                          std::string& buffer) const;
 
   static size_t CountFeatures(const char* in);
@@ -40,8 +40,8 @@ class FeaturePacker {
   void Unpack(const char* in, size_t first, SparseFeatures& out) const;
 
  private:
-  char* PackColumns(absl::Span<const Feature> features,
-                    absl::Span<const absl::string_view> cells, char* out) const;
+  char* PackColumns(std::span<const Feature> features,
+                    std::span<const absl::string_view> cells, char* out) const;
   std::vector<Feature> UnpackLists(const char* in, size_t items_max) const;
 
   const ExampleFormat format_;

@@ -1,6 +1,7 @@
 #include "worker/data/cache/record_file.h"
 
 #include <cstring>
+#include <span>
 
 #include "common/base/check.h"
 #include "common/base/status.h"
@@ -47,7 +48,7 @@ absl::Status RecordFile::Append(absl::string_view record) {
   return absl::OkStatus();
 }
 
-absl::Status RecordFile::Find(absl::Span<const uint64_t> numbers,
+absl::Status RecordFile::Find(std::span<const uint64_t> numbers,
                               Records& out) const {
   if (reads_.fetch_add(numbers.size()) % kReadsPerRelease + numbers.size() >=
       kReadsPerRelease) {
@@ -76,7 +77,7 @@ absl::Status RecordFile::Find(absl::Span<const uint64_t> numbers,
 }
 
 absl::StatusOr<std::vector<RecordFile::Extent>> RecordFile::Locate(
-    absl::Span<const uint64_t> numbers) const {
+    std::span<const uint64_t> numbers) const {
   constexpr size_t kAhead = 8;
   const auto group_at = [&](size_t i) {
     PARAMO_CHECK(numbers[i] < size_);

@@ -5,12 +5,12 @@
 #include <atomic>
 #include <cstdint>
 #include <deque>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "worker/data/spill_buffer.h"
 
 namespace paramo {
@@ -35,7 +35,7 @@ class RecordFile {
   absl::Status Append(absl::string_view record);
 
   // `numbers` are below size(). Errors: those of the file system.
-  absl::Status Find(absl::Span<const uint64_t> numbers, Records& out) const;
+  absl::Status Find(std::span<const uint64_t> numbers, Records& out) const;
 
   uint64_t size() const { return size_; }
   uint64_t bytes() const { return index_.size() + data_.size(); }
@@ -52,7 +52,7 @@ class RecordFile {
   };
 
   absl::StatusOr<std::vector<Extent>> Locate(
-      absl::Span<const uint64_t> numbers) const;
+      std::span<const uint64_t> numbers) const;
 
   SpillBuffer index_;  // the full groups
   Group last_group_;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <deque>
 #include <map>
+#include <span>
 #include <utility>
 
 #include "worker/data/files/s3_reader.h"
@@ -53,7 +54,7 @@ std::vector<FileRange> PlanRequests(std::vector<FileRange> chunks,
   return requests;
 }
 
-BlockPrefetch::BlockPrefetch(absl::Span<const DataBlock* const> blocks) {
+BlockPrefetch::BlockPrefetch(std::span<const DataBlock* const> blocks) {
   std::map<std::shared_ptr<S3Reader>, std::deque<ObjectRange>> expected;
   for (const DataBlock* block : blocks) {
     for (const auto [begin, end] : block->requests) {
@@ -68,7 +69,7 @@ BlockPrefetch::BlockPrefetch(absl::Span<const DataBlock* const> blocks) {
 }
 
 BlockPrefetch::BlockPrefetch(const std::vector<DataBlock>& blocks)
-    : BlockPrefetch(absl::MakeConstSpan(AddressesOf(blocks))) {}
+    : BlockPrefetch(std::span<const DataBlock* const>(AddressesOf(blocks))) {}
 
 BlockPrefetch::~BlockPrefetch() {
   for (const auto& reader : readers_) reader->Expect({});

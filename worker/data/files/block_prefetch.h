@@ -3,9 +3,9 @@
 
 #include <cstdint>
 #include <memory>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/files/file_range.h"
 
@@ -23,7 +23,7 @@ std::vector<FileRange> PlanRequests(std::vector<FileRange> chunks,
 //       again for the test data.
 class BlockPrefetch {
  public:
-  explicit BlockPrefetch(absl::Span<const DataBlock* const> blocks);
+  explicit BlockPrefetch(std::span<const DataBlock* const> blocks);
   explicit BlockPrefetch(const std::vector<DataBlock>& blocks);
   BlockPrefetch(const BlockPrefetch&) = delete;
   BlockPrefetch& operator=(const BlockPrefetch&) = delete;

@@ -7,6 +7,7 @@
 
 #include <algorithm>
 #include <cerrno>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -40,7 +41,7 @@ absl::StatusOr<std::unique_ptr<ByteSource>> ByteSource::Open(
   return Open(files[0]);
 }
 
-absl::StatusOr<size_t> ByteSource::Read(uint64_t offset, absl::Span<char> out) {
+absl::StatusOr<size_t> ByteSource::Read(uint64_t offset, std::span<char> out) {
   PARAMO_ASSIGN_OR_RETURN(const size_t got, remote() ? ReadRemote(offset, out)
                                                      : ReadLocal(offset, out));
   bytes_read_ += got;
@@ -48,10 +49,10 @@ absl::StatusOr<size_t> ByteSource::Read(uint64_t offset, absl::Span<char> out) {
 }
 
 absl::StatusOr<size_t> ByteSource::ReadLocal(uint64_t offset,
-                                             absl::Span<char> out) {
+                                             std::span<char> out) {
   size_t done = 0;
   while (done < out.size()) {
-    const absl::Span<char> rest = out.subspan(done);
+    const std::span<char> rest = out.subspan(done);
     const ssize_t got =
         pipe_ ? ::read(descriptor_.get(), rest.data(), rest.size())
               : ::pread(descriptor_.get(), rest.data(), rest.size(),
@@ -73,7 +74,7 @@ bool ByteSource::AwaitInput(absl::Duration timeout) const {
 }
 
 absl::StatusOr<size_t> ByteSource::ReadRemote(uint64_t offset,
-                                              absl::Span<char> out) {
+                                              std::span<char> out) {
   if (offset >= size() || out.empty()) return 0;
   const size_t bytes = std::min<uint64_t>(out.size(), size() - offset);
   PARAMO_RETURN_IF_ERROR(file_.s3->Read(

@@ -4,12 +4,12 @@
 #include <atomic>
 #include <cstdint>
 #include <memory>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
-#include "absl/types/span.h"
 #include "common/base/descriptor.h"
 
 namespace paramo {
@@ -61,7 +61,7 @@ class ByteSource {
   // is at most one request of its own (s3_reader.h).
   // Errors: FAILED_PRECONDITION if the size has changed; those of the file
   //         system and BlobStore.
-  absl::StatusOr<size_t> Read(uint64_t offset, absl::Span<char> out);
+  absl::StatusOr<size_t> Read(uint64_t offset, std::span<char> out);
 
   // Waits up to `timeout` until a read of this pipe would not block.
   bool AwaitInput(absl::Duration timeout) const;
@@ -74,8 +74,8 @@ class ByteSource {
 
  private:
   explicit ByteSource(DataFile file) : file_(std::move(file)) {}
-  absl::StatusOr<size_t> ReadLocal(uint64_t offset, absl::Span<char> out);
-  absl::StatusOr<size_t> ReadRemote(uint64_t offset, absl::Span<char> out);
+  absl::StatusOr<size_t> ReadLocal(uint64_t offset, std::span<char> out);
+  absl::StatusOr<size_t> ReadRemote(uint64_t offset, std::span<char> out);
   absl::Status CheckSize(uint64_t bytes) const;
 
   const DataFile file_;

@@ -4,6 +4,7 @@
 #include <iterator>
 #include <optional>
 #include <set>
+#include <span>
 #include <utility>
 
 #include "absl/strings/ascii.h"
@@ -68,7 +69,7 @@ absl::StatusOr<bool> IsParquet(const DataFile& file,
   if (file.bytes == 0) return false;  // a pipe would lose what is read here
   PARAMO_ASSIGN_OR_RETURN(const auto source, ByteSource::Open(file));
   std::string start(5, '\0');
-  PARAMO_RETURN_IF_ERROR(source->Read(0, absl::MakeSpan(start)).status());
+  PARAMO_RETURN_IF_ERROR(source->Read(0, std::span(start)).status());
   // After the magic number comes a page header or, without rows, the footer.
   return start == "PAR1\x15";
 }

@@ -5,6 +5,7 @@
 #include <zstd.h>
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -27,7 +28,7 @@ absl::StatusOr<std::unique_ptr<InputFile>> InputFile::Open(
     std::unique_ptr<ByteSource> source) {
   std::unique_ptr<InputFile> file(new InputFile(std::move(source)));
   PARAMO_RETURN_IF_ERROR(file->ReadStart());
-  const absl::Span<char> start = file->unread_;
+  const std::span<char> start = file->unread_;
   if (file->source_->is_pipe() && !IsCompressed({start.data(), start.size()})) {
     file->is_plain_pipe_ = true;
     file->archive_.reset();
@@ -74,7 +75,7 @@ absl::StatusOr<size_t> InputFile::ReadSome(size_t bytes, char* out) {
     PARAMO_RETURN_IF_ERROR(ReadStored());
     bytes = std::min(bytes, unread_.size());
     std::copy_n(unread_.data(), bytes, out);
-    unread_.remove_prefix(bytes);
+    unread_ = unread_.subspan(bytes);
     return bytes;
   }
   if (archive_ == nullptr) return 0;
@@ -100,7 +101,7 @@ absl::Status InputFile::ReadStart() {
   for (size_t got = unread_.size(); got > 0 &&
                                     unread_.size() < kMagicBytesMax &&
                                     !std::ranges::contains(unread_, '\n');) {
-    const auto room = absl::MakeSpan(stored_).subspan(unread_.size());
+    const auto room = std::span(stored_).subspan(unread_.size());
     PARAMO_ASSIGN_OR_RETURN(got, source_->Read(unread_.size(), room));
     unread_ = {stored_.data(), unread_.size() + got};
   }
@@ -115,13 +116,13 @@ absl::Status InputFile::ReadStored() {
   stored_.resize(std::clamp<uint64_t>(offset * 4, 64 << 10,
                                       source_->remote() ? 8 << 20 : 64 << 10));
   PARAMO_ASSIGN_OR_RETURN(const size_t got,
-                          source_->Read(offset, absl::MakeSpan(stored_)));
+                          source_->Read(offset, std::span(stored_)));
   unread_ = {stored_.data(), got};
   return absl::OkStatus();
 }
 
 // Returns the next bytes for libarchive, which are empty at the end.
-absl::StatusOr<absl::Span<char>> InputFile::NextBlock() {
+absl::StatusOr<std::span<char>> InputFile::NextBlock() {
   if (zstd_ != nullptr) return NextZstdBlock();
   for (;;) {
     PARAMO_RETURN_IF_ERROR(ReadStored());
@@ -129,7 +130,7 @@ absl::StatusOr<absl::Span<char>> InputFile::NextBlock() {
     if (!in_gzip_member_) {
       if (unread_.empty()) return unread_;
       // Zeros may pad a member, and another member may follow.
-      while (!unread_.empty() && unread_[0] == 0) unread_.remove_prefix(1);
+      while (!unread_.empty() && unread_[0] == 0) unread_ = unread_.subspan(1);
       if (unread_.empty()) continue;
       inflateReset(gzip_.get());
     }
@@ -143,11 +144,11 @@ absl::StatusOr<absl::Span<char>> InputFile::NextBlock() {
     in_gzip_member_ = code == Z_OK;
     unread_ = unread_.last(gzip_->avail_in);
     const size_t got = inflated_.size() - gzip_->avail_out;
-    if (got > 0) return absl::MakeSpan(inflated_.data(), got);
+    if (got > 0) return std::span(inflated_.data(), got);
   }
 }
 
-absl::StatusOr<absl::Span<char>> InputFile::NextZstdBlock() {
+absl::StatusOr<std::span<char>> InputFile::NextZstdBlock() {
   for (;;) {
     PARAMO_RETURN_IF_ERROR(ReadStored());
     if (unread_.empty() && !in_zstd_frame_) return unread_;
@@ -156,8 +157,8 @@ absl::StatusOr<absl::Span<char>> InputFile::NextZstdBlock() {
     const size_t code = ZSTD_decompressStream(zstd_.get(), &out, &in);
     if (ZSTD_isError(code) != 0) return Damaged(ZSTD_getErrorName(code));
     in_zstd_frame_ = code != 0;
-    unread_.remove_prefix(in.pos);
-    if (out.pos > 0) return absl::MakeSpan(inflated_.data(), out.pos);
+    unread_ = unread_.subspan(in.pos);
+    if (out.pos > 0) return std::span(inflated_.data(), out.pos);
     if (in.size == 0 && in_zstd_frame_) return Damaged("it ends too early");
   }
 }

@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <memory>
+#include <span>
 #include <vector>
 
 #include "absl/status/statusor.h"
@@ -40,8 +41,8 @@ class InputFile {
   explicit InputFile(std::unique_ptr<ByteSource> source);
   absl::Status ReadStart();
   absl::Status ReadStored();
-  absl::StatusOr<absl::Span<char>> NextBlock();
-  absl::StatusOr<absl::Span<char>> NextZstdBlock();
+  absl::StatusOr<std::span<char>> NextBlock();
+  absl::StatusOr<std::span<char>> NextZstdBlock();
   absl::Status Damaged(const char* detail) const;
   absl::Status Failure() const;
 
@@ -49,7 +50,7 @@ class InputFile {
   absl::Status source_status_;
   bool is_plain_pipe_ = false;  // bypasses libarchive, which reads ahead
   std::vector<char> stored_;
-  absl::Span<char> unread_;           // of stored_
+  std::span<char> unread_;            // of stored_
   std::unique_ptr<z_stream_s> gzip_;  // null for other files
   bool in_gzip_member_ = false;
   std::unique_ptr<ZSTD_DCtx_s, size_t (*)(ZSTD_DCtx_s*)> zstd_;  // or null

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstring>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -158,7 +159,7 @@ std::string LineReader::Locate(size_t line) const {
   for (uint64_t at = 0; at < range_.begin; at += text.size()) {
     text.resize(std::min<uint64_t>(kRemoteReadBytes, range_.begin - at));
     if (range_.begin > kCountedBytesMax ||
-        !source_->Read(at, absl::MakeSpan(text)).ok()) {
+        !source_->Read(at, std::span(text)).ok()) {
       return absl::StrCat(path(), ", ", Describe(line));
     }
     before += std::ranges::count(text, '\n');

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <map>
+#include <span>
 #include <string>
 
 #include "absl/strings/str_cat.h"
@@ -19,7 +20,7 @@ bool HasRowsOf(const TrainingSummary& summary, const DistinctHashes& data) {
 
 // Whether more of the training `rows` are old than the known files hold.
 bool HasRewrittenFiles(const ExampleFormat& format, const RunFiles& run,
-                       absl::Span<const BlockRows> rows) {
+                       std::span<const BlockRows> rows) {
   double all = 0;
   double known = 0;
   for (size_t block = 0; block < rows.size(); ++block) {
@@ -72,8 +73,8 @@ void AddEarlierRuns(const ExampleFormat& format, bool distinct, RunFiles& run) {
 }  // namespace
 
 RunFiles IdentifyFiles(const ExampleFormat& format,
-                       absl::Span<const DataBlock> blocks, size_t train_blocks,
-                       absl::Span<const BlockRows> rows, bool distinct) {
+                       std::span<const DataBlock> blocks, size_t train_blocks,
+                       std::span<const BlockRows> rows, bool distinct) {
   RunFiles run;
   if (format.earlier) run.trained_tests = format.earlier->summary.trained_tests;
   std::map<uint64_t, std::string> training;

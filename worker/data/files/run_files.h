@@ -3,10 +3,10 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "absl/status/status.h"
-#include "absl/types/span.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/split/row_hashes.h"
 #include "worker/data/split/training_summary.h"
@@ -39,7 +39,7 @@ struct RunFiles {
 // copies of training files, or that earlier runs trained on. `distinct` says
 // whether most rows differ from each other.
 RunFiles IdentifyFiles(const ExampleFormat& format,
-                       absl::Span<const DataBlock> blocks, size_t train_blocks,
-                       absl::Span<const BlockRows> rows, bool distinct);
+                       std::span<const DataBlock> blocks, size_t train_blocks,
+                       std::span<const BlockRows> rows, bool distinct);
 
 }  // namespace paramo

@@ -5,6 +5,7 @@
 #include <functional>
 #include <future>
 #include <iterator>
+#include <span>
 #include <utility>
 
 #include "absl/strings/numbers.h"
@@ -101,7 +102,7 @@ bool S3Reader::is_expecting() const {
   return !window_.empty();
 }
 
-absl::Status S3Reader::Read(ObjectRange range, absl::Span<char> out) {
+absl::Status S3Reader::Read(ObjectRange range, std::span<char> out) {
   while (!out.empty()) {
     const std::shared_ptr<Request> request = AdvanceTo(range);
     // Another thread may have abandoned the request.
@@ -115,7 +116,7 @@ absl::Status S3Reader::Read(ObjectRange range, absl::Span<char> out) {
     const size_t copied = request->body()->copy(
         out.data(), out.size(), range.begin - request->range().begin);
     range.begin += copied;
-    out.remove_prefix(copied);
+    out = out.subspan(copied);
   }
   return absl::OkStatus();
 }

@@ -6,10 +6,10 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <span>
 #include <string>
 
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "common/base/mutex.h"
 
 namespace paramo {
@@ -48,7 +48,7 @@ class S3Reader {
   // one request.
   // Errors: FAILED_PRECONDITION if the object has changed; CANCELLED if the
   //         worker is asked to stop; those of BlobStore.
-  absl::Status Read(ObjectRange range, absl::Span<char> out);
+  absl::Status Read(ObjectRange range, std::span<char> out);
 
  private:
   class Request;

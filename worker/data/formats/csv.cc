@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <memory>
 #include <optional>
+#include <span>
 #include <utility>
 
 #include "absl/strings/match.h"
@@ -34,11 +35,11 @@ constexpr char kSwallowedRows[] =
 bool IsEmpty(absl::string_view cell) { return cell.empty(); }
 
 // Such a word may also be a category, so the row is only reported.
-bool StartsWithTotal(absl::Span<const absl::string_view> cells) {
+bool StartsWithTotal(std::span<const absl::string_view> cells) {
   static constexpr absl::string_view kWords[] = {
       "total", "totals", "subtotal", "grand total",   "totale",
       "sum",   "summe",  "gesamt",   "gesamtergebnis"};
-  const auto* first = std::ranges::find_if_not(cells, IsEmpty);
+  const auto first = std::ranges::find_if_not(cells, IsEmpty);
   if (first == cells.end()) return false;
   const absl::string_view cell = absl::StripSuffix(*first, ":");
   return std::ranges::any_of(kWords, [&](absl::string_view word) {
@@ -56,7 +57,7 @@ bool EqualsHeader(const CsvRow& row, const CsvLayout& layout) {
 class RowParser final : public LinesParser {
  public:
   RowParser(const LineReader& reader, const ExampleFormat& format,
-            const CsvLayout& layout, absl::Span<const uint64_t> keys,
+            const CsvLayout& layout, std::span<const uint64_t> keys,
             GroupedNumbers& all_grouped)
       : reader_(reader),
         format_(format),
@@ -221,7 +222,7 @@ class RowParser final : public LinesParser {
 
   // The loops use local copies of members, which then stay in registers.
   Problem ParseFeatures() {
-    const absl::Span<const uint64_t> keys = keys_;
+    const std::span<const uint64_t> keys = keys_;
     const size_t numeric = format_.numeric.size();
     const size_t singles = numeric + format_.categorical.size();
     const int version = format_.key_version;
@@ -249,7 +250,7 @@ class RowParser final : public LinesParser {
 
   // Sets example_.cells, and returns them.
   const absl::string_view* SelectCells() {
-    const absl::Span<const absl::string_view> row = row_.cells();
+    const std::span<const absl::string_view> row = row_.cells();
     std::ranges::transform(
         layout_.fields, example_.cells.begin(),
         [&](size_t c) { return c < row.size() ? row[c] : Cell(c); });
@@ -295,8 +296,8 @@ class RowParser final : public LinesParser {
   const LineReader& reader_;
   const ExampleFormat& format_;
   const CsvLayout& layout_;
-  const absl::Span<const uint64_t> keys_;  // of each field's name
-  GroupedNumbers& all_grouped_;            // used by Review only
+  const std::span<const uint64_t> keys_;  // of each field's name
+  GroupedNumbers& all_grouped_;           // used by Review only
   const LabelCheck labels_;
   const std::vector<DateOrder> date_orders_;  // by numeric field
 

@@ -1,6 +1,7 @@
 #include "worker/data/formats/grouped_numbers.h"
 
 #include <algorithm>
+#include <span>
 
 #include "absl/strings/ascii.h"
 #include "absl/strings/match.h"
@@ -20,7 +21,7 @@ bool IsGrouped(absl::string_view cell) {
 
 }  // namespace
 
-void GroupedNumbers::Observe(absl::Span<const absl::string_view> cells,
+void GroupedNumbers::Observe(std::span<const absl::string_view> cells,
                              size_t line) {
   for (size_t field = 0; field < columns_.size(); ++field) {
     Column& column = columns_[field];

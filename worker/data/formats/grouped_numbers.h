@@ -3,10 +3,10 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 
 namespace paramo {
 
@@ -21,7 +21,7 @@ class GroupedNumbers {
   explicit GroupedNumbers(size_t numeric_fields) : columns_(numeric_fields) {}
 
   // Takes each row in turn. `cells` begins with those of the numeric fields.
-  void Observe(absl::Span<const absl::string_view> cells, size_t line);
+  void Observe(std::span<const absl::string_view> cells, size_t line);
 
   // Adds what `later` observed in the rows that follow.
   void Append(const GroupedNumbers& later);

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <optional>
+#include <span>
 #include <string>
 
 #include "absl/strings/ascii.h"
@@ -102,7 +103,7 @@ void AddSeparators(const ColumnSeparators& part, ColumnSeparators& sum) {
 }
 
 absl::Status SeparatorCheck::Observe(const ColumnSeparators& block,
-                                     absl::Span<const uint64_t> unseen) {
+                                     std::span<const uint64_t> unseen) {
   AddSeparators(block, sum_);
   for (size_t c = 0; c < sum_.size(); ++c) {
     const SeparatorCounts& counts = sum_[c];

@@ -5,11 +5,11 @@
 
 #include <array>
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "absl/status/status.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "common/features/example.h"
 
 namespace paramo {
@@ -48,7 +48,7 @@ class SeparatorCheck {
   // by column, the items so far that the model does not know.
   // Errors: INVALID_ARGUMENT
   absl::Status Observe(const ColumnSeparators& block,
-                       absl::Span<const uint64_t> unseen = {});
+                       std::span<const uint64_t> unseen = {});
 
  private:
   const ExampleFormat& format_;

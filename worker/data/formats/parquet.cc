@@ -4,6 +4,7 @@
 #include <cmath>
 #include <limits>
 #include <numeric>
+#include <span>
 #include <utility>
 
 #include "absl/strings/match.h"
@@ -33,7 +34,7 @@ ParquetInput InputOf(ByteSource& source) {
   // A second request would take longer than these bytes.
   constexpr size_t kRemoteFooterGuessBytes = size_t{64} << 10;
   ParquetInput input = {source.size(),
-                        [&source](uint64_t offset, absl::Span<char> out) {
+                        [&source](uint64_t offset, std::span<char> out) {
                           return source.Read(offset, out);
                         }};
   if (source.remote()) input.footer_guess_bytes = kRemoteFooterGuessBytes;
@@ -52,7 +53,7 @@ absl::Status ExplainFooter(ByteSource& source, const absl::Status& status) {
   if (!absl::IsDataLoss(status))
     return ExplainUnsupported(source.path(), status);
   std::string magic(4, '\0');
-  PARAMO_RETURN_IF_ERROR(source.Read(0, absl::MakeSpan(magic)).status());
+  PARAMO_RETURN_IF_ERROR(source.Read(0, std::span(magic)).status());
   if (magic == "PAR1") {
     return absl::DataLossError(absl::StrCat(
         source.path(), ": the Parquet file is damaged or incomplete (",
@@ -129,7 +130,7 @@ class ParquetFile::RowBuilder final : public Position {
     rows_ = count;
   }
 
-  absl::Status Emit(size_t rows, absl::Span<const ParquetValues> batch,
+  absl::Status Emit(size_t rows, std::span<const ParquetValues> batch,
                     const PieceSink& sink) {
     const ParquetValues* next = batch.data();
     for (Column& column : columns_) {
@@ -565,7 +566,7 @@ absl::StatusOr<uint64_t> ParquetFile::Read(const ExampleFormat& format,
     absl::Status emitted;
     const absl::Status read =
         footer_->Read(InputOf(*source), group, builder.requests(),
-                      [&](size_t count, absl::Span<const ParquetValues> batch) {
+                      [&](size_t count, std::span<const ParquetValues> batch) {
                         return emitted = builder.Emit(count, batch, sink);
                       });
     if (emitted.ok() && absl::IsDataLoss(read)) {

@@ -21,6 +21,7 @@
 #include <exception>
 #include <memory_resource>
 #include <set>
+#include <span>
 #include <stdexcept>
 
 #include "absl/strings/escaping.h"
@@ -424,7 +425,7 @@ class ArrowFooter final : public ParquetFooter {
   }
 
   absl::Status Read(const ParquetInput& input, size_t group,
-                    absl::Span<const ParquetRequest> requests,
+                    std::span<const ParquetRequest> requests,
                     const ParquetSink& sink) const override {
     const auto file = std::make_shared<ArrowInput>(input);
     return file->Guard([&] {
@@ -446,7 +447,7 @@ class ArrowFooter final : public ParquetFooter {
   }
 
   absl::Status ReadGroup(const std::shared_ptr<ArrowInput>& file, int group,
-                         absl::Span<const ParquetRequest> requests,
+                         std::span<const ParquetRequest> requests,
                          const ParquetSink& sink) const {
     parquet::ArrowReaderProperties properties(/*use_threads=*/false);
     properties.set_pre_buffer(false);  // it would read in other threads

@@ -5,19 +5,19 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 
 namespace paramo {
 
 struct ParquetInput {
   uint64_t bytes = 0;
   // Returns the number of bytes read, which is short only at the end.
-  std::function<absl::StatusOr<size_t>(uint64_t offset, absl::Span<char> out)>
+  std::function<absl::StatusOr<size_t>(uint64_t offset, std::span<char> out)>
       read;
   // The first read takes this much of the end, hoping that it is the footer.
   size_t footer_guess_bytes = 4096;
@@ -51,7 +51,7 @@ struct ParquetValues {
 
 // Receives one ParquetValues per request, valid during the call.
 using ParquetSink =
-    std::function<absl::Status(size_t rows, absl::Span<const ParquetValues>)>;
+    std::function<absl::Status(size_t rows, std::span<const ParquetValues>)>;
 
 // The parsed metadata of a file. Threads: any.
 class ParquetFooter {
@@ -69,7 +69,7 @@ class ParquetFooter {
   // Reads the requested columns of a row group, and no others.
   // Errors: DATA_LOSS; those of `input` and `sink`.
   virtual absl::Status Read(const ParquetInput& input, size_t group,
-                            absl::Span<const ParquetRequest> requests,
+                            std::span<const ParquetRequest> requests,
                             const ParquetSink& sink) const = 0;
 };
 

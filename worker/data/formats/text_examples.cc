@@ -1,6 +1,7 @@
 #include "worker/data/formats/text_examples.h"
 
 #include <algorithm>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -86,8 +87,7 @@ absl::StatusOr<bool> TextExamples::PrepareRanges(const ExampleFormat& format) {
   }
   PARAMO_ASSIGN_OR_RETURN(const auto source, ByteSource::Open(file_));
   char start[8];
-  PARAMO_ASSIGN_OR_RETURN(const size_t got,
-                          source->Read(0, absl::MakeSpan(start)));
+  PARAMO_ASSIGN_OR_RETURN(const size_t got, source->Read(0, std::span(start)));
   if (IsCompressed({start, got})) return false;
   PARAMO_ASSIGN_OR_RETURN(LineReader reader, LineReader::OpenStart(*source));
   if (!format.csv()) return true;

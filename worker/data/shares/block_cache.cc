@@ -2,6 +2,7 @@
 
 #include <bit>
 #include <bitset>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -47,7 +48,7 @@ BlockPrefetch BlockCache::Prefetch(const std::vector<size_t>& blocks) const {
   for (const size_t block : blocks) {
     if (!loaded_[block]) missing.push_back(&blocks_[block]);
   }
-  return BlockPrefetch(absl::MakeConstSpan(missing));
+  return BlockPrefetch(std::span(missing));
 }
 
 absl::Status BlockCache::Parse(size_t block, BadRowGuard* guard) {

@@ -3,10 +3,12 @@
 #include <algorithm>
 #include <map>
 #include <numeric>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
+#include "absl/types/span.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 
@@ -40,7 +42,7 @@ std::vector<uint32_t> EpochOrder(uint64_t seed, uint64_t epoch,
 // any stretch of the way holds its share of the label to within one example;
 // the random offset keeps small labels from crowding at the front.
 std::vector<uint32_t> StratifiedOrder(uint64_t seed, uint64_t epoch,
-                                      absl::Span<const int32_t> labels) {
+                                      std::span<const int32_t> labels) {
   std::map<int32_t, std::vector<uint32_t>> strata;  // by label, ascending
   for (size_t i = 0; i < labels.size(); ++i) {
     strata[labels[i]].push_back(static_cast<uint32_t>(i));
@@ -80,7 +82,7 @@ absl::StatusOr<std::vector<int32_t>> LabelsOf(const Dataset& dataset) {
   return labels;
 }
 
-std::string LabelHistogram(absl::Span<const int32_t> labels) {
+std::string LabelHistogram(std::span<const int32_t> labels) {
   std::map<int32_t, size_t> counts;
   for (int32_t label : labels) ++counts[label];
   std::string text = absl::StrCat(labels.size(), " examples:");

@@ -4,11 +4,11 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "worker/data/dataset.h"
 
 namespace paramo {
@@ -33,13 +33,13 @@ std::vector<uint32_t> EpochOrder(uint64_t seed, uint64_t epoch,
 // evenly over the epoch.
 // Shapes: labels [examples], of each example.
 std::vector<uint32_t> StratifiedOrder(uint64_t seed, uint64_t epoch,
-                                      absl::Span<const int32_t> labels);
+                                      std::span<const int32_t> labels);
 
 // The labels of all examples, in order of their indices.
 // Errors: of the data set. Cost: reads all of it once.
 absl::StatusOr<std::vector<int32_t>> LabelsOf(const Dataset& dataset);
 
 // "60,000 examples: label 0 6,000 (10.0 %), ..."; at most 20 labels are shown.
-std::string LabelHistogram(absl::Span<const int32_t> labels);
+std::string LabelHistogram(std::span<const int32_t> labels);
 
 }  // namespace paramo

@@ -1,6 +1,7 @@
 #include "worker/data/split/row_census.h"
 
 #include <bit>
+#include <span>
 #include <vector>
 
 #include "common/base/log.h"
@@ -23,7 +24,7 @@ uint64_t CountSetBits(const std::vector<uint8_t>& bytes) {
 
 }  // namespace
 
-RowCensus::RowCensus(absl::Span<const BlockRows> blocks) {
+RowCensus::RowCensus(std::span<const BlockRows> blocks) {
   BlockRows all;
   for (const BlockRows& block : blocks) {
     all.distinct.Merge(block.distinct);

@@ -3,8 +3,8 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 
-#include "absl/types/span.h"
 #include "common/features/example.h"
 #include "worker/data/split/row_hashes.h"
 
@@ -12,7 +12,7 @@ namespace paramo {
 
 class RowCensus {
  public:
-  explicit RowCensus(absl::Span<const BlockRows> blocks);
+  explicit RowCensus(std::span<const BlockRows> blocks);
 
   // Returns the rule for a model that starts with this data.
   SplitRule ChooseRule() const;

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <map>
+#include <span>
 #include <utility>
 
 #include "common/base/log.h"
@@ -32,7 +33,7 @@ uint64_t HashRowOrder(const BlockRows& rows, uint64_t number) {
 }  // namespace
 
 RowSplit::RowSplit(const ExampleFormat& format,
-                   absl::Span<const DataBlock> blocks, size_t train_blocks,
+                   std::span<const DataBlock> blocks, size_t train_blocks,
                    std::vector<BlockRows> rows)
     : rule_(format.split),
       is_mixed_(format.earlier != nullptr && rule_ == SplitRule::kUndecided),
@@ -50,7 +51,7 @@ RowSplit::RowSplit(const ExampleFormat& format,
     numbers_.push_back(number);
     number += totals.rows;
   }
-  const RowCensus census(absl::MakeSpan(rows_).first(train_blocks_));
+  const RowCensus census{std::span(rows_).first(train_blocks_)};
   files_ = IdentifyFiles(format, blocks, train_blocks_, rows_,
                          census.AreRowsDistinct());
   refusal_ = files_.refusal;

@@ -7,7 +7,6 @@
 #include <vector>
 
 #include "absl/status/status.h"
-#include "absl/types/span.h"
 #include "common/features/example.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/files/run_files.h"
@@ -20,7 +19,7 @@ class RowSplit {
   RowSplit() = default;
   // The blocks from `train_blocks` on are test data. SplitRule::kOrder needs
   // only the numbers of rows. Logs what could make held-out figures misleading.
-  RowSplit(const ExampleFormat& format, absl::Span<const DataBlock> blocks,
+  RowSplit(const ExampleFormat& format, std::span<const DataBlock> blocks,
            size_t train_blocks, std::vector<BlockRows> rows);
 
   // A row may be neither: under RunFiles::Mode::kIncrement, and if it is set

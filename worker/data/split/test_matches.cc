@@ -1,7 +1,9 @@
 #include "worker/data/split/test_matches.h"
 
 #include <algorithm>
+#include <array>
 #include <optional>
+#include <span>
 #include <utility>
 
 #include "absl/container/flat_hash_map.h"
@@ -64,7 +66,7 @@ TestMatches::TestMatches(std::vector<RowIdentity> test)
       marks_((test_.size() + kRowsPerByte - 1) / kRowsPerByte, 0) {}
 
 absl::Status TestMatches::Compare(const RowIdentities& training,
-                                  absl::Span<const RowRange> ranges) {
+                                  std::span<const RowRange> ranges) {
   absl::flat_hash_set<uint64_t> unmatched;
   unmatched.reserve(2 * test_.size());
   for (const RowIdentity& row : test_) {
@@ -141,7 +143,8 @@ absl::StatusOr<TestOverlap> CompareTestRows(const RowIdentities& rows,
     const RowRange part = {at, std::min(kTestRowsPerPass, rows.size() - at)};
     PARAMO_ASSIGN_OR_RETURN(auto test, rows.Read(part));
     TestMatches matches(std::move(test));
-    PARAMO_RETURN_IF_ERROR(matches.Compare(rows, {{0, training_rows}}));
+    PARAMO_RETURN_IF_ERROR(
+        matches.Compare(rows, std::array{RowRange{0, training_rows}}));
     matches.AppendTo(overlap, known);
   }
   return overlap;

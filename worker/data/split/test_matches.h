@@ -10,7 +10,6 @@
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/types/span.h"
 #include "worker/data/spill_buffer.h"
 #include "worker/data/split/row_hashes.h"
 #include "worker/data/split/row_overlap.h"
@@ -65,7 +64,7 @@ class TestMatches {
 
   // Errors: those of `training` and of PhaseProgress.
   absl::Status Compare(const RowIdentities& training,
-                       absl::Span<const RowRange> ranges);
+                       std::span<const RowRange> ranges);
 
   // Two bits for each test row.
   const std::string& marks() const { return marks_; }

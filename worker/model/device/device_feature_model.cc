@@ -1,8 +1,10 @@
 // Each device gets its own examples and all rows of the step. The gradients of
 // all devices thus have the same rows, and can be summed element by element.
 #include <algorithm>
+#include <span>
 #include <utility>
 
+#include "common/base/slice.h"
 #include "common/model/strided_rows.h"
 #include "worker/model/device/device_layers.h"
 #include "worker/model/device/device_models.h"
@@ -13,7 +15,7 @@ namespace {
 
 // Uploads [begin, end) of `values`. Returns null if the batch omits the array.
 template <typename T>
-DevicePtr<T> UploadRange(Device& device, absl::Span<const T> values,
+DevicePtr<T> UploadRange(Device& device, std::span<const T> values,
                          size_t begin, size_t end) {
   if (values.empty()) return {};
   return device.Upload(values.subspan(begin, end - begin));
@@ -47,7 +49,7 @@ class DeviceFeatureModel final : public FeatureModel {
   }
 
   void Scores(const FeatureBatch& batch, const SparseStep& step, ConstRows rows,
-              absl::Span<float> scores) override {
+              std::span<float> scores) override {
     std::fill(scores.begin(), scores.end(), 0.0f);
     devices_.Reset();
     Device& device = devices_.device(0);
@@ -91,8 +93,8 @@ class DeviceFeatureModel final : public FeatureModel {
                const SparseStep& step, size_t begin, size_t end,
                ConstRows rows) const {
     const size_t m = end - begin;
-    const auto places = absl::MakeSpan(step.terms.data() + batch.offsets[begin],
-                                       step.terms.data() + batch.offsets[end]);
+    const auto places = std::span(step.terms.data() + batch.offsets[begin],
+                                  step.terms.data() + batch.offsets[end]);
     Pass pass{.keys = KeyIndex(device, places),
               .features = UploadFeatures(device, batch, begin, end),
               .layers = DeviceLayers(widths_),
@@ -101,7 +103,7 @@ class DeviceFeatureModel final : public FeatureModel {
     kernel::Features& features = pass.features;
     const KeyRowLayout layout(rows, dim_);
     const std::vector<DeviceFloats> tables =
-        devices_.Upload(device, rows.subspan(0, kFirstLayerTable));
+        devices_.Upload(device, SliceUpTo(rows, 0, kFirstLayerTable));
     const auto gather = [&](RowStride from, size_t dim) {
       return pass.keys.Gather(tables[from.table] + from.first, from.stride,
                               dim);

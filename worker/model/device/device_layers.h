@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstddef>
+#include <span>
 #include <vector>
 
 #include "worker/compute/device_group.h"
@@ -12,12 +13,11 @@ namespace paramo {
 // Borrows `widths`, and is valid until the device is reset.
 class DeviceLayers {
  public:
-  explicit DeviceLayers(absl::Span<const size_t> widths) : widths_(widths) {}
+  explicit DeviceLayers(std::span<const size_t> widths) : widths_(widths) {}
 
   // Returns the output for `m` examples.
-  DeviceFloats Forward(Device& device,
-                       absl::Span<const DeviceFloats> parameters, size_t m,
-                       DeviceFloats input) {
+  DeviceFloats Forward(Device& device, std::span<const DeviceFloats> parameters,
+                       size_t m, DeviceFloats input) {
     for (size_t i = 0; i + 1 < widths_.size(); ++i) {
       const size_t out = widths_[i + 1];
       inputs_.push_back(input);
@@ -57,7 +57,7 @@ class DeviceLayers {
   }
 
  private:
-  absl::Span<const size_t> widths_;
+  std::span<const size_t> widths_;
   std::vector<DeviceFloats> inputs_;   // by layer
   std::vector<DeviceFloats> weights_;  // by layer
 };

@@ -1,3 +1,4 @@
+#include <span>
 #include <vector>
 
 #include "worker/model/device/device_models.h"
@@ -49,7 +50,7 @@ class DeviceLink final : public LinkModel {
                               .targets = gathered[kTarget],
                               .scores = device.Allocate(pairs)};
     device.Launch(pairs, kernel::EdgeScores{edges});
-    const auto labels = device.Upload(absl::MakeSpan(labels_).first(pairs));
+    const auto labels = device.Upload(std::span(labels_).first(pairs));
     const DeviceFloats losses = device.Allocate(pairs);
     device.Launch(pairs,
                   kernel::ScoreLoss{slice.scale, labels, edges.scores, losses});

@@ -1,6 +1,8 @@
 #include <algorithm>
+#include <span>
 #include <utility>
 
+#include "common/base/slice.h"
 #include "common/model/dense_layers.h"
 #include "worker/model/device/device_layers.h"
 #include "worker/model/device/device_models.h"
@@ -24,9 +26,9 @@ class DeviceMlp final : public Model {
       const size_t m = devices_.SliceBegin(batch.size, d + 1) - begin;
       Device& device = devices_.device(d);
       inputs_.push_back(
-          {device.Upload(absl::MakeSpan(batch.features)
+          {device.Upload(std::span(batch.features)
                              .subspan(begin * widths_[0], m * widths_[0])),
-           device.Upload(absl::MakeSpan(batch.labels).subspan(begin, m))});
+           device.Upload(SliceUpTo(batch.labels, begin, m))});
     }
   }
 
@@ -46,10 +48,10 @@ class DeviceMlp final : public Model {
     Device& device = devices_.device(0);
     const DeviceFloats logits = DeviceLayers(widths_).Forward(
         device, devices_.Upload(device, parameters), count,
-        device.Upload(absl::MakeSpan(features, count * widths_[0])));
+        device.Upload(std::span(features, count * widths_[0])));
     const auto best = device.Allocate<int32_t>(count);
     device.Launch(count, kernel::ArgMax{widths_.back(), logits, best});
-    device.CopyToHost(best, absl::MakeSpan(labels, count));
+    device.CopyToHost(best, std::span(labels, count));
   }
 
   void SetGradientListener(GradientListener listener) override {

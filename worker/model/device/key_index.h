@@ -3,6 +3,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 
 #include "worker/compute/device.h"
 
@@ -12,7 +13,7 @@ namespace paramo {
 class KeyIndex {
  public:
   // `places` [n] has the index of each key's row. Some rows may be unused.
-  KeyIndex(Device& device, absl::Span<const uint32_t> places)
+  KeyIndex(Device& device, std::span<const uint32_t> places)
       : device_(device),
         count_(places.size()),
         places_(device.Upload(places)) {}

@@ -1,5 +1,6 @@
 #include "worker/step/stored/row_layout.h"
 
+#include <span>
 #include <utility>
 #include <vector>
 
@@ -34,7 +35,7 @@ void JoinModelState(ModelState& state) {
   for (const auto array : {&TableState::values, &TableState::slots}) {
     const std::vector<float> vectors = std::move(embeddings.*array);
     std::vector<float> joined((rows.*array).size() + vectors.size());
-    JoinRows(rows.*array, vectors, absl::MakeSpan(joined));
+    JoinRows(rows.*array, vectors, std::span(joined));
     rows.*array = std::move(joined);
   }
   state.tables.erase(state.tables.begin() + kEmbeddingTable);

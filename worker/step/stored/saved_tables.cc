@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <memory>
 #include <numeric>
+#include <span>
 #include <utility>
 
 #include "common/base/status.h"
@@ -19,7 +20,7 @@ class SortedKeyIndex {
  public:
   static constexpr size_t kAbsent = SIZE_MAX;
 
-  explicit SortedKeyIndex(absl::Span<const uint64_t> keys) : keys_(keys) {
+  explicit SortedKeyIndex(std::span<const uint64_t> keys) : keys_(keys) {
     const uint64_t largest = keys.empty() ? 0 : keys.back();
     while (largest >> shift_ > keys.size() + 1) ++shift_;
     starts_.resize((largest >> shift_) + 3);  // the last range stays empty
@@ -28,7 +29,7 @@ class SortedKeyIndex {
   }
 
   // Returns the place of each key, or kAbsent.
-  std::vector<size_t> Find(absl::Span<const uint64_t> wanted) const {
+  std::vector<size_t> Find(std::span<const uint64_t> wanted) const {
     constexpr size_t kAhead = 16;
     std::vector<size_t> places(wanted.size());
     for (size_t i = 0; i < wanted.size(); ++i) {
@@ -51,7 +52,7 @@ class SortedKeyIndex {
     return std::min<uint64_t>(key >> shift_, starts_.size() - 2);
   }
 
-  absl::Span<const uint64_t> keys_;
+  std::span<const uint64_t> keys_;
   int shift_ = 0;
   std::vector<size_t> starts_;  // in keys_, by range
 };
@@ -59,7 +60,7 @@ class SortedKeyIndex {
 struct SavedTable {
   SparseTable table;  // with sorted keys
   std::vector<float> values;
-  SortedKeyIndex index{absl::Span<const uint64_t>()};  // set by LoadSavedTables
+  SortedKeyIndex index{std::span<const uint64_t>()};  // set by LoadSavedTables
 
   std::vector<float> Gather(std::vector<uint64_t> keys, uint64_t buckets,
                             const Threads& threads) const {
@@ -100,7 +101,7 @@ absl::Status ReadArray(const TensorFile& file, const ArrayHeader& array,
   do {
     const size_t at = out.size();
     out.resize(std::min<uint64_t>(at + kPieceValues, array.elements));
-    PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(out).subspan(at)));
+    PARAMO_RETURN_IF_ERROR(reader.Read(std::span(out).subspan(at)));
     PARAMO_RETURN_IF_ERROR(
         progress.Advance(out.size(), out.size() / (array.elements + 1.0)));
   } while (out.size() < array.elements);
@@ -152,7 +153,7 @@ absl::StatusOr<std::string> ReadByteArray(const TensorFile& file,
   std::string bytes;
   for (std::vector<uint64_t> part; bytes.size() < array.elements;) {
     part.resize(std::min<uint64_t>(1 << 16, array.elements - bytes.size()));
-    PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(part)));
+    PARAMO_RETURN_IF_ERROR(reader.Read(std::span(part)));
     bytes.append(part.begin(), part.end());
   }
   return bytes;

@@ -7,6 +7,7 @@
 #include <filesystem>
 #include <fstream>
 #include <optional>
+#include <span>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -38,9 +39,8 @@ absl::Status StreamFile(
   std::optional<PhaseProgress> progress;
   if (activity != nullptr) progress.emplace(activity, "MiB");
   while (source->bytes_read() < source->size()) {
-    PARAMO_ASSIGN_OR_RETURN(
-        const size_t got,
-        source->Read(source->bytes_read(), absl::MakeSpan(buffer)));
+    PARAMO_ASSIGN_OR_RETURN(const size_t got, source->Read(source->bytes_read(),
+                                                           std::span(buffer)));
     PARAMO_RETURN_IF_ERROR(write({buffer.data(), got}));
     if (!progress) continue;
     const uint64_t done = source->bytes_read();

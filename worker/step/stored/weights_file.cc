@@ -1,6 +1,7 @@
 #include "worker/step/stored/weights_file.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "common/base/check.h"
@@ -52,14 +53,14 @@ absl::Status SaveRows(const std::string& file,
     const uint64_t count = table.keys.size();
     PARAMO_CHECK(rows[t].size() == count * table.dim);
     arrays.push_back(OutputArray::Of(table.name + "_keys", "U64", {count},
-                                     absl::MakeConstSpan(table.keys)));
+                                     std::span(table.keys)));
     arrays.push_back(OutputArray::Of(table.name + "_values", "F32",
                                      {count, table.dim}, rows[t]));
   }
   const std::string text = schema != nullptr ? EncodeSchema(*schema) : "";
   if (schema != nullptr) {
-    arrays.push_back(OutputArray::Of(kSchemaArray, "U8", {text.size()},
-                                     absl::MakeConstSpan(text)));
+    arrays.push_back(
+        OutputArray::Of(kSchemaArray, "U8", {text.size()}, std::span(text)));
   }
   return WriteArrays(file, arrays);
 }
@@ -71,7 +72,7 @@ absl::Status SaveModelState(const std::string& file,
   const auto add = [&](std::string name, const char* type,
                        std::vector<uint64_t> shape, const auto& values) {
     arrays.push_back(OutputArray::Of(std::move(name), type, std::move(shape),
-                                     absl::MakeConstSpan(values)));
+                                     std::span(values)));
   };
   for (size_t t = 0; t < tables.size(); ++t) {
     const std::string& name = tables[t].name;

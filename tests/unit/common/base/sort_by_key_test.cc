@@ -1,5 +1,6 @@
 #include "common/base/sort_by_key.h"
 
+#include <span>
 #include <vector>
 
 #include <gtest/gtest.h>
@@ -19,7 +20,7 @@ TEST(SortByKey, EqualsTheStandardSortForAnyDistribution) {
     }
     std::vector<Key> expected = keys;
     std::sort(expected.begin(), expected.end());
-    SortByKey(absl::MakeSpan(keys), [](Key key) { return key; });
+    SortByKey(std::span(keys), [](Key key) { return key; });
     ASSERT_EQ(keys, expected) << "seed " << seed;
   }
 }

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <functional>
+#include <span>
 #include <utility>
 
 #include "common/blob/blob_store.h"
@@ -22,7 +23,7 @@ class HookedStore final : public BlobStore {
     return Next().Size(key);
   }
   absl::Status Read(const std::string& key, uint64_t offset,
-                    absl::Span<char> out) override {
+                    std::span<char> out) override {
     return Next().Read(key, offset, out);
   }
   absl::StatusOr<std::vector<BlobInfo>> ListAll(

@@ -8,6 +8,7 @@
 #include <memory>
 #include <numeric>
 #include <optional>
+#include <span>
 #include <thread>
 #include <utility>
 #include <vector>
@@ -52,7 +53,7 @@ struct Matrix : SearchSource {
     visit(keys, values);
     return absl::OkStatus();
   }
-  absl::Status VisitKeys(absl::Span<const Key> wanted,
+  absl::Status VisitKeys(std::span<const Key> wanted,
                          Visitor visit) const override {
     for (const Key key : wanted) {
       if (key < size()) visit({key}, {&values[key * kWidth], kWidth});
@@ -70,7 +71,7 @@ class IndexedRetrieval : public testing::TestWithParam<Similarity> {
   void SetUp() override { BuildIndex(); }
   void BuildIndex() { index_ = ListIndex::Build(rows_, GetParam()).value(); }
 
-  Retrieved Find(absl::Span<const float> queries, size_t k, RecallTuner* tuner,
+  Retrieved Find(std::span<const float> queries, size_t k, RecallTuner* tuner,
                  const SearchFilter& filter = {}, size_t effort = 0) const {
     const SearchPart part = {&rows_, tuner ? index_.get() : nullptr, tuner};
     return FindBest({queries, k, GetParam(), filter, effort}, kWidth, {part})

@@ -7,6 +7,7 @@
 #include <cstdlib>
 #include <filesystem>
 #include <fstream>
+#include <span>
 
 #include "absl/strings/str_cat.h"
 
@@ -44,14 +45,14 @@ TEST_F(NpzTest, NumPyReadsEveryArray) {
   ASSERT_TRUE(npz.ok()) << npz.status();
   ASSERT_TRUE((*npz)->Begin("keys", "<u8", {3}).ok());
   const uint64_t keys[] = {1, 2, 18446744073709551615u};
-  ASSERT_TRUE((*npz)->Append(absl::Span<const uint64_t>(keys)).ok());
+  ASSERT_TRUE((*npz)->Append(std::span<const uint64_t>(keys)).ok());
   ASSERT_TRUE((*npz)->Begin("values", "<f4", {3, 2}).ok());
   const float first[] = {0.5f, 1.5f};
   const float rest[] = {2.5f, 3.5f, 4.5f, -5.5f};
-  ASSERT_TRUE((*npz)->Append(absl::Span<const float>(first)).ok());
-  ASSERT_TRUE((*npz)->Append(absl::Span<const float>(rest)).ok());
+  ASSERT_TRUE((*npz)->Append(std::span<const float>(first)).ok());
+  ASSERT_TRUE((*npz)->Append(std::span<const float>(rest)).ok());
   ASSERT_TRUE((*npz)->Begin("none", "<f4", {0, 2}).ok());
-  ASSERT_TRUE((*npz)->Append(absl::Span<const float>()).ok());
+  ASSERT_TRUE((*npz)->Append(std::span<const float>()).ok());
   ASSERT_TRUE((*npz)->Finish().ok());
   EXPECT_EQ(Python("print(sorted(a), a['keys'].tolist(), a['values'].tolist(),"
                    " a['keys'].dtype, a['values'].dtype, a['none'].shape)"),
@@ -70,7 +71,7 @@ TEST_F(NpzTest, AnIncompleteArrayLeavesNoFile) {
     ASSERT_TRUE(npz.ok());
     ASSERT_TRUE((*npz)->Begin("value", "<f4", {2, 2}).ok());
     const float half[] = {1, 2};
-    ASSERT_TRUE((*npz)->Append(absl::Span<const float>(half)).ok());
+    ASSERT_TRUE((*npz)->Append(std::span<const float>(half)).ok());
     EXPECT_FALSE((*npz)->Finish().ok());
   }
   EXPECT_TRUE(std::filesystem::is_empty(dir_));
@@ -89,7 +90,7 @@ TEST_F(NpzTest, ReportsAFullDisk) {
   ASSERT_TRUE(npz.ok());
   std::vector<float> values(1 << 20);
   absl::Status status = (*npz)->Begin("value", "<f4", {values.size()});
-  if (status.ok()) status = (*npz)->Append(absl::Span<const float>(values));
+  if (status.ok()) status = (*npz)->Append(std::span<const float>(values));
   if (status.ok()) status = (*npz)->Finish();
   EXPECT_THAT(std::string(status.message()),
               testing::HasSubstr("No space left on device"));

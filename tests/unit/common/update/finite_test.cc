@@ -4,9 +4,9 @@
 #include <algorithm>
 #include <cstring>
 #include <limits>
+#include <span>
 #include <vector>
 
-#include "absl/types/span.h"
 #include "common/update/finite.h"
 
 namespace paramo {
@@ -74,7 +74,7 @@ TEST(ClipGradient, TellsWhetherAllWasFinite) {
 TEST(ClipFinite, BoundsWhatIsFiniteAndLeavesTheRestToTheRule) {
   float grad[] = {kInfinity, -kInfinity, 3, -3, 0.5f, -2, kNaN};
   ClipFinite(2, 7, grad);
-  EXPECT_THAT(absl::MakeSpan(grad, 6),
+  EXPECT_THAT(std::span(grad, 6),
               testing::ElementsAre(kInfinity, -kInfinity, 2, -2, 0.5f, -2));
   EXPECT_TRUE(std::isnan(grad[6]));
 }

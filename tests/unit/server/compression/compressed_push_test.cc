@@ -1,5 +1,6 @@
 // Top-k and sign sections on a shard whose table has dim 3.
 #include <numeric>
+#include <span>
 
 #include "common/codec/compressed.h"
 #include "gmock/gmock.h"
@@ -88,7 +89,7 @@ TEST(CompressedFormatTest, BoundsTheExpansion) {
   std::iota(keys.begin(), keys.end(), 0);
   TablePart part;
   part.entry.codec = kCodecTopK;
-  part.keys = absl::MakeSpan(keys);
+  part.keys = std::span(keys);
   EXPECT_THAT(DecodeRows(Rope(), part, 4096).status.ToString(),
               ::testing::HasSubstr("decode to more than"));
 }

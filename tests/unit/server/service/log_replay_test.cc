@@ -4,6 +4,7 @@
 
 #include <functional>
 
+#include "absl/types/span.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/shard_host.h"

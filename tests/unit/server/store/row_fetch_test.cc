@@ -11,6 +11,7 @@
 #include <map>
 #include <memory>
 #include <set>
+#include <span>
 #include <thread>
 #include <vector>
 
@@ -34,7 +35,7 @@ class CountingQueue final : public ReadQueue {
   CountingQueue(std::unique_ptr<ReadQueue> real, DiskCounts& counts)
       : real_(std::move(real)), counts_(counts) {}
 
-  void Start(absl::Span<FileRead> reads) override {
+  void Start(std::span<FileRead> reads) override {
     counts_.reads += reads.size();
     counts_.in_flight_max = std::max(counts_.in_flight_max, reads.size());
     for (const FileRead& read : reads) {
@@ -45,7 +46,7 @@ class CountingQueue final : public ReadQueue {
     real_->Start(reads);
   }
 
-  void Wait(absl::Span<FileRead> reads) override {
+  void Wait(std::span<FileRead> reads) override {
     ++counts_.waits;
     real_->Wait(reads);
     if (!counts_.fails) return;

@@ -3,6 +3,7 @@
 
 #include <gtest/gtest.h>
 
+#include <span>
 #include <vector>
 
 namespace paramo {
@@ -45,7 +46,7 @@ TEST_F(RowPoolTest, AFinderSearchesOnlyForUnknownRowsAndReportsAll) {
   size_t first = 0;
   for (const size_t size : {0, 128, 1, 0, 300, 83, 88, 0}) {
     lookups.push_back({.pool = &pool_,
-                       .keys = absl::MakeSpan(keys).subspan(first, size),
+                       .keys = std::span(keys).subspan(first, size),
                        .known = known.data() + first,
                        .found = found.data() + first});
     first += size;

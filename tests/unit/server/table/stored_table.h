@@ -6,6 +6,7 @@
 #include <filesystem>
 #include <memory>
 #include <optional>
+#include <span>
 #include <string>
 #include <utility>
 #include <vector>
@@ -119,7 +120,7 @@ class StoredTable {
   }
 
   // Pins the keys, and completes as many fetches as that takes.
-  RowPins Hold(absl::Span<const Key> keys) {
+  RowPins Hold(std::span<const Key> keys) {
     std::vector<Key> missing, cold;
     RowPins pins = table_->Pin(keys, missing, cold);
     if (cold.empty()) return pins;

@@ -6,6 +6,7 @@
 
 #include <optional>
 #include <set>
+#include <span>
 #include <vector>
 
 #include "tests/unit/server/table/table_scenario.h"
@@ -38,7 +39,7 @@ class ValueScanTest : public testing::TestWithParam<int> {
       const std::byte* row = twin_.Find(batch.keys[i]);
       ASSERT_NE(row, nullptr) << "key " << batch.keys[i];
       EXPECT_THAT(
-          absl::MakeSpan(batch.values).subspan(i * kScannedDim, kScannedDim),
+          std::span(batch.values).subspan(i * kScannedDim, kScannedDim),
           testing::ElementsAreArray(twin_.format().Value(row), kScannedDim));
       lasting_.erase(batch.keys[i]);
     }

@@ -10,6 +10,7 @@
 #include <numeric>
 
 #include "absl/strings/str_cat.h"
+#include "absl/types/span.h"
 #include "common/base/random.h"
 #include "tests/unit/worker/data/text_file.h"
 #include "worker/data/shares/batch_plan.h"

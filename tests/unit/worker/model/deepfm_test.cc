@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <cmath>
 #include <memory>
+#include <span>
 #include <utility>
 #include <vector>
 
@@ -67,9 +68,9 @@ struct DeepFmStep {
   }
 
   double Run() {
-    const std::vector<absl::Span<const float>> in(rows.begin(), rows.end());
-    std::vector<absl::Span<float>> out;
-    for (auto& gradient : gradients) out.push_back(absl::MakeSpan(gradient));
+    const std::vector<std::span<const float>> in(rows.begin(), rows.end());
+    std::vector<std::span<float>> out;
+    for (auto& gradient : gradients) out.push_back(std::span(gradient));
     return model->Gradients(batch, step, in, out);
   }
 
@@ -188,7 +189,7 @@ TEST(DeepFm, AFieldWithoutKeysGetsAZeroGradient) {
   DeepFmStep deepfm(options, examples);
   ASSERT_TRUE(deepfm.is_keyed);
   deepfm.Run();
-  EXPECT_THAT(absl::MakeSpan(deepfm.gradients[kFirstLayerTable]).last(11 * 5),
+  EXPECT_THAT(std::span(deepfm.gradients[kFirstLayerTable]).last(11 * 5),
               ::testing::Each(0.0f));
 }
 

@@ -4,6 +4,7 @@
 
 #include <cmath>
 #include <vector>
+#include <span>
 
 #include "common/base/random.h"
 #include "common/model/compute.h"
@@ -34,12 +35,12 @@ class LocalStepsTest : public ::testing::Test {
   }
 
   using Buffers = std::vector<std::vector<float>>;
-  static std::vector<absl::Span<const float>> In(const Buffers& buffers) {
+  static std::vector<std::span<const float>> In(const Buffers& buffers) {
     return {buffers.begin(), buffers.end()};
   }
-  static std::vector<absl::Span<float>> Out(Buffers& buffers) {
-    std::vector<absl::Span<float>> spans;
-    for (auto& buffer : buffers) spans.push_back(absl::MakeSpan(buffer));
+  static std::vector<std::span<float>> Out(Buffers& buffers) {
+    std::vector<std::span<float>> spans;
+    for (auto& buffer : buffers) spans.push_back(buffer);
     return spans;
   }
   Batch Part(size_t begin, size_t size) const {

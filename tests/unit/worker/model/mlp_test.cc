@@ -3,6 +3,7 @@
 
 #include <cmath>
 #include <vector>
+#include <span>
 
 #include "common/base/random.h"
 #include "common/model/compute.h"
@@ -21,12 +22,12 @@ struct Buffers {
       gradients.emplace_back(info.elements());
     }
   }
-  std::vector<absl::Span<const float>> Values() const {
+  std::vector<std::span<const float>> Values() const {
     return {values.begin(), values.end()};
   }
-  std::vector<absl::Span<float>> Gradients() {
-    std::vector<absl::Span<float>> spans;
-    for (auto& gradient : gradients) spans.push_back(absl::MakeSpan(gradient));
+  std::vector<std::span<float>> Gradients() {
+    std::vector<std::span<float>> spans;
+    for (auto& gradient : gradients) spans.push_back(gradient);
     return spans;
   }
   void Randomize(uint64_t seed) {

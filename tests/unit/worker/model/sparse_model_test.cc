@@ -7,6 +7,7 @@
 #include <cmath>
 #include <functional>
 #include <set>
+#include <span>
 
 #include "common/base/random.h"
 #include "common/model/sparse_math.h"
@@ -78,9 +79,9 @@ struct Buffers {
   }
   double Gradients(SparseModel& model, const Batch& batch,
                    const SparseStep& step) {
-    std::vector<absl::Span<const float>> in(rows.begin(), rows.end());
-    std::vector<absl::Span<float>> out;
-    for (auto& gradient : gradients) out.push_back(absl::MakeSpan(gradient));
+    std::vector<std::span<const float>> in(rows.begin(), rows.end());
+    std::vector<std::span<float>> out;
+    for (auto& gradient : gradients) out.push_back(gradient);
     return model.Gradients(batch, step, in, out);
   }
   std::vector<std::vector<float>> rows;

@@ -4,6 +4,7 @@
 #include <gtest/gtest.h>
 
 #include <cmath>
+#include <span>
 
 #include "common/base/random.h"
 #include "common/model/compute.h"
@@ -108,9 +109,8 @@ TEST(Reference, OneRoundIsOneStepAgainstTheMeanGradient) {
   BatchReader reader(data, job.Plan(10));
   ASSERT_TRUE(reader.Read({0, 0}, batch).ok());
   std::vector<float> dw(4), db(2);
-  std::vector<absl::Span<const float>> parameters = {w, b};
-  std::vector<absl::Span<float>> gradients = {absl::MakeSpan(dw),
-                                              absl::MakeSpan(db)};
+  std::vector<std::span<const float>> parameters = {w, b};
+  std::vector<std::span<float>> gradients = {dw, db};
   model->Gradients(parameters, batch, gradients);
   for (size_t i = 0; i < 4; ++i)
     EXPECT_NEAR(result.weights[0][i], w[i] - 0.5f * dw[i], 1e-6);
@@ -198,9 +198,8 @@ TEST(Reference, LocalStepsAreThoseOfEachRankAlone) {
       piece.features.assign(&batch.features[step * 6],
                             &batch.features[step * 6] + 6);
       piece.labels.assign(&batch.labels[step * 3], &batch.labels[step * 3] + 3);
-      const std::vector<absl::Span<const float>> parameters = {w, b};
-      const std::vector<absl::Span<float>> gradients = {absl::MakeSpan(dw),
-                                                        absl::MakeSpan(db)};
+      const std::vector<std::span<const float>> parameters = {w, b};
+      const std::vector<std::span<float>> gradients = {dw, db};
       model->Gradients(parameters, piece, gradients);
       for (size_t i = 0; i < 4; ++i) w[i] -= 0.5f * dw[i];
       for (size_t i = 0; i < 2; ++i) b[i] -= 0.5f * db[i];
@@ -216,12 +215,12 @@ TEST(Accuracy, CountsWhatIsPredicted) {
   auto compute = MakeCpuCompute();
   auto model = MakeMlp({2, 2}, *compute);
   std::vector<float> w = {-1, 1, -1, 1}, b = {0, 0};
-  std::vector<absl::Span<const float>> right = {w, b};
+  std::vector<std::span<const float>> right = {w, b};
   auto good = Accuracy(*model, right, data);
   ASSERT_TRUE(good.ok());
   EXPECT_GT(*good, 0.95);
   std::vector<float> mirrored = {1, -1, 1, -1};
-  std::vector<absl::Span<const float>> wrong = {mirrored, b};
+  std::vector<std::span<const float>> wrong = {mirrored, b};
   auto bad = Accuracy(*model, wrong, data);
   ASSERT_TRUE(bad.ok());
   EXPECT_NEAR(*good + *bad, 1, 0.01);

@@ -6,6 +6,7 @@
 #include <filesystem>
 #include <fstream>
 #include <string>
+#include <span>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
@@ -137,8 +138,8 @@ TEST_F(SparseReferenceTest, SavesRowsUnderTheirTable) {
   ASSERT_TRUE(work.ok());
   auto result = Train(*work);
   ASSERT_TRUE(result.ok());
-  std::vector<absl::Span<const float>> rows(result->weights.begin(),
-                                            result->weights.end());
+  std::vector<std::span<const float>> rows(result->weights.begin(),
+                                           result->weights.end());
   const std::string file = directory_ + "/w.npz";
   std::vector<SparseTable> tables = work->sparse->tables();
   tables[0].keys = result->tables[0].keys;

@@ -7,6 +7,7 @@
 #include <filesystem>
 #include <fstream>
 #include <string>
+#include <span>
 
 #include "worker/step/stored/weights_file.h"
 
@@ -63,7 +64,7 @@ TEST_F(WorkloadTest, SavesWeightsUnderTheirNames) {
   auto work = Open("[2, 3]");
   ASSERT_TRUE(work.ok());
   std::vector<float> w(6, 0.5f), b(3);
-  std::vector<absl::Span<const float>> weights = {w, b};
+  std::vector<std::span<const float>> weights = {w, b};
   const std::string file = directory_ + "/w.npz";
   ASSERT_TRUE(SaveWeights(file, *work->model, weights).ok());
   std::ifstream in(file, std::ios::binary);
