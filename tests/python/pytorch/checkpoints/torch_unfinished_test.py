@@ -480,7 +480,9 @@ def test_an_operator_that_runs_in_every_step_stops_getting_marks(
         assert seen == [False]
         with gaps(cluster, name) as seen:
             model[0].weight.data.zero_()
-        assert is_one_marked_span(seen)
+        assert all(seen) and marks(cluster, name)  # until the layers follow
+        step(model, optimizer)
+        assert not marks(cluster, name)
 
 
 def test_a_reset_or_a_deletion_ends_an_interrupted_load(connect, tear, name):

@@ -179,7 +179,7 @@ def test_the_notice_of_a_hybrid_with_later_tables_says_so(
     with pytest.warns(match="accepts that"), run:
         step(model, run)
     notice = capsys.readouterr().err
-    assert "only the dense layers are at step 0" in notice
+    assert "the tables are at step 1, and the dense layers at step 0" in notice
     assert "position at step" not in notice
 
 
@@ -529,7 +529,7 @@ def test_a_run_beside_an_open_hybrid_needs_its_own_connection(
 @pytest.mark.filterwarnings("ignore:.*keep_tables=True accepts")
 @pytest.mark.parametrize("saves_at", [None, 2])
 def test_keep_tables_finishes_a_hybrid_that_was_killed_after_its_last_step(
-    cluster, name, saves_at
+    cluster, name, saves_at, capsys
 ):
     def attempt(run="a", is_killed=False, **options):
         model, plain = build()
@@ -547,13 +547,15 @@ def test_keep_tables_finishes_a_hybrid_that_was_killed_after_its_last_step(
     with pytest.raises(paramo.FailedPrecondition, match="keep_tables"):
         attempt()
     attempt(keep_tables=True)
+    notice = capsys.readouterr().err
+    assert f"only the dense layers are at step {saves_at or 0}" in notice
     remote.attach(build()[0], name, cluster).close()
     assert attempt("b", existing="resume").run_steps == 4
 
 
 def test_an_unknown_table_option_is_refused_before_a_change(cluster, name):
     model, plain = build()
-    with pytest.raises(paramo.InvalidArgument, match="'max_row'.*max_rows"):
+    with pytest.raises(paramo.InvalidArgument, match="(?s)'max_row'.*max_rows"):
         remote.distribute(
             model, plain, cluster, name=name, table_options={"max_row": 9}
         )
