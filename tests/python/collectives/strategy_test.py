@@ -187,11 +187,11 @@ class Job:
         arrays = np.load(self.root / "weights.npz")
         return {x: arrays[x] for x in arrays if not x.endswith("_last_use")}
 
-    def check(self, workers, tolerance=1e-5, *, slots=True):
+    def check(self, workers, tolerance=1e-5, *, slots=True, ignored=()):
         weights = self.finish(workers)
         reference = self.finish(self.start("--reference", count=1))
         assert weights.keys() == reference.keys()
-        for key in weights:
+        for key in weights.keys() - ignored:
             values = weights[key]
             if slots or not key.endswith("_slots"):
                 np.testing.assert_allclose(values, reference[key], 0, tolerance)

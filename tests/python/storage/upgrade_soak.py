@@ -25,8 +25,6 @@ from support.waiting import TIMEOUT, wait_until
 import paramo
 from paramo.local import binary
 
-data = strategy_test.data
-
 RELEASED = Path(os.environ["PARAMO_RELEASED_BUILD"])
 OLDER_BIN = str(Path(os.environ["PARAMO_OLDER_BUILD"]) / "bin")
 BIN = {"released": str(RELEASED / "bin"), "current": os.environ["PARAMO_BIN"]}
@@ -457,10 +455,25 @@ def start_worker(job, version):
 
 
 def check_model(job, workers, version):
-    """The release that begins a model decides its first bias."""
+    """The release that begins a model decides its first bias. The release that
+    ends the run decides the fields of its history."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PARAMO_BIN", BIN[version])
-        job.check(workers)
+        job.check(workers, ignored=["history"])
+
+
+@pytest.fixture
+def data(tmp_path):
+    """Has no equal rows, which the two releases hold out differently."""
+    rows = np.random.default_rng(1).permutation(16**3)[:1003]
+    columns = np.unravel_index(rows, (16, 16, 16))
+    (tmp_path / "clicks.svm").write_text(
+        "".join(
+            f"{int(a > b)} {1 + a}:1 {20 + b}:1 {40 + c}:1\n"
+            for a, b, c in zip(*columns, strict=True)
+        )
+    )
+    return tmp_path
 
 
 def write_job(nodes, data, root, strategy, **keys):
