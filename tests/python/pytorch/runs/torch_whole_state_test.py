@@ -10,6 +10,8 @@ import pytest
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from paramo.torch.open_runs import Reason  # noqa: E402
+from paramo.torch.run import interrupts  # noqa: E402
+from paramo.torch.run.stepper import Stepper  # noqa: E402
 from support.processes import fork_context  # noqa: E402
 from support.replicas import die, in_threads  # noqa: E402
 from support.waiting import TIMEOUT  # noqa: E402
@@ -130,6 +132,63 @@ def test_a_restart_does_not_evaluate_a_mixture(cluster, name, dense):
         model.load_state_dict(state[0])
         run.load_state_dict(state[1])
         assert model().tolist() == [1, 1, 1]
+
+
+def test_a_trial_cannot_read_a_model_that_another_has_trained(address, name):
+    train(address, name)
+    other = fork_context(__name__).Process(target=train, args=(address, name))
+    with resumed(address, name) as (model, run):
+        other.start()
+        other.join(TIMEOUT)
+        assert other.exitcode == 0
+        with pytest.raises(paramo.FailedPrecondition, match="own name="):
+            model.state_dict()
+        run.close()
+        with pytest.raises(paramo.FailedPrecondition, match="a later run"):
+            model()
+
+
+@contextlib.contextmanager
+def resumed(address, name):
+    model = Counter()
+    plain = torch.optim.SGD(model.parameters(), 1)
+    options = {"name": name, "existing": "resume"}
+    with (
+        paramo.connect(address) as cluster,
+        remote.distribute(model, plain, cluster, **options) as run,
+    ):
+        yield model, run
+
+
+def train(address, name):
+    with resumed(address, name) as (model, run):
+        step(model, run)
+
+
+@pytest.mark.parametrize("number", [signal.SIGALRM, signal.SIGUSR1])
+def test_a_handler_that_raises_waits_for_the_step(
+    cluster, name, number, monkeypatch
+):
+    def fail(*_):
+        raise TimeoutError
+
+    def take(*arguments):
+        signal.raise_signal(number)
+        return plain_take(*arguments)
+
+    plain_take = Stepper.take
+    model, run = start(cluster, name)
+    previous = signal.signal(number, fail)
+    try:
+        with run:
+            monkeypatch.setattr(Stepper, "take", take)
+            monkeypatch.setattr(interrupts, "PATIENCE_SECONDS", TIMEOUT)
+            with pytest.raises(TimeoutError):
+                step(model, run)
+            assert signal.getsignal(number) is fail
+            assert model().tolist() == [1, 1, 1]
+    finally:
+        signal.signal(number, previous)
 
 
 def train_until_killed(address, name):

@@ -19,7 +19,7 @@ _TRUSTED_SECONDS = 1.0
 
 class LaterRuns:
     """A closed module keeps its dense layers, but reads the cluster's tables.
-    A run that resumes therefore stores a token before it changes those."""
+    Each run therefore stores a token before it changes those."""
 
     def __init__(self, store: ModelStore) -> None:
         self._store = store
@@ -41,7 +41,7 @@ class LaterRuns:
     def note_start(self, run: Mapping[str, Any]) -> None:
         self._found = run.get(_TRAINER)
 
-    def note_abrupt_end(self) -> None:
+    def note_lone_end(self) -> None:
         """Asks no cluster, and so suits only a run without peers."""
         self._own = {None, self._token, self._found}
 

@@ -13,7 +13,9 @@ import signal
 import threading
 from typing import Any
 
-_SIGNALS = signal.SIGTERM, signal.SIGINT
+# Programs handle these for a timeout, or for a scheduler's notice.
+OTHER_SIGNALS = signal.SIGALRM, signal.SIGUSR1, signal.SIGUSR2
+_SIGNALS = signal.SIGTERM, signal.SIGINT, *OTHER_SIGNALS
 
 _forking = threading.local()  # `mask` is the thread's before its fork
 

@@ -1,4 +1,4 @@
-"""Keeps Ctrl-C and SIGTERM's timer from tearing a step or a save."""
+"""Keeps signals and SIGTERM's timer from tearing a step or a save."""
 
 from __future__ import annotations
 
@@ -53,26 +53,44 @@ class Alarm(threading.Timer):
 
 
 class DeferredInterrupt(forks.Handler):
-    """Passes a Ctrl-C on when the block ends. A second one acts at once."""
+    """Passes a Ctrl-C on when the block ends. A second one acts at once. So do
+    the other signals for which the program has a handler, which may raise."""
+
+    _number: int = signal.SIGINT
 
     def __enter__(self) -> None:
         self._alarm: Alarm | None = None
-        self.previous = is_main_thread() and _signal.getsignal(signal.SIGINT)
+        self._others: contextlib.ExitStack | None = None
+        self.previous = is_main_thread() and _signal.getsignal(self._number)
         self._is_ending = False
         if callable(self.previous):
-            _signal.signal(signal.SIGINT, self._handle)
+            _signal.signal(self._number, self._handle)
+        if self._number == signal.SIGINT and self.previous is not False:
+            handlers = map(_signal.getsignal, forks.OTHER_SIGNALS)
+            if True in map(callable, handlers):
+                self._defer_others()
 
     def __exit__(self, *_: Any) -> None:
-        if not callable(self.previous):
-            return
-        self._is_ending = True
-        if alarm := self._alarm:
-            alarm.cancel()
-            alarm.join()
-        _signal.signal(signal.SIGINT, self.previous)
-        if self._alarm:
-            self._alarm.cancel()
-            self.previous(signal.SIGINT, None)
+        try:
+            if callable(self.previous):
+                self._is_ending = True
+                if alarm := self._alarm:
+                    alarm.cancel()
+                    alarm.join()
+                _signal.signal(self._number, self.previous)
+                if self._alarm:
+                    self._alarm.cancel()
+                    self.previous(self._number, None)
+        finally:
+            if self._others:
+                self._others.close()
+
+    def _defer_others(self) -> None:
+        self._others = contextlib.ExitStack()
+        for number in forks.OTHER_SIGNALS:
+            other = DeferredInterrupt()
+            other._number = number
+            self._others.enter_context(other)
 
     def _handle(self, number: int, frame: Any) -> None:
         alarm = self._alarm

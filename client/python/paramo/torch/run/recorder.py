@@ -130,13 +130,13 @@ class RunRecorder:
 
     def after_load(self, plan: StartPlan) -> None:
         self._plan = plan
+        if (model := self._state.model) and self._is_first:
+            model.later_runs.note_start(self._store.run())
         if plan.keeps and not plan.renews and self._is_first:
             self._resumed_options = self._store.run().get("script", {})
         if plan.keeps and self._is_first:
             continues = plan.facts.occasion in _CONTINUING
             self._losses.resume(run := self._store.run(), continues)
-            if model := self._state.model:
-                model.later_runs.note_start(run)
             is_untold = self._state.policy.saves_together and not self.label
             if is_untold and continues != run.get(_IS_RESTART, False):
                 self._store.write(run={_IS_RESTART: continues})
@@ -267,10 +267,10 @@ class RunRecorder:
         model = self._state.model
         if not (model and model.parts.tables) or self._state.cluster.closed:
             return
-        if not is_abrupt:
+        if is_alone and (is_abrupt or not model.has_stepped):
+            model.later_runs.note_lone_end()
+        elif not is_abrupt:
             model.later_runs.note_end()
-        elif is_alone:
-            model.later_runs.note_abrupt_end()
 
     def _is_restart(self) -> bool:
         """Call it before the first step. In a group, only the leader of the
@@ -329,12 +329,10 @@ class RunRecorder:
             ) from failure
 
     def _mark_step(self, is_leader: bool) -> None:
-        plan = self._state.decision.plan
         model = self._state.model
-        is_hybrid = plan.facts.kind is Kind.HYBRID
-        resumes = self._is_first and (plan.keeps or self._state.progress.steps)
+        is_hybrid = self._state.decision.plan.facts.kind is Kind.HYBRID
         with self._store.combining():
-            if model and model.parts.tables and resumes and is_leader:
+            if model and model.parts.tables and self._is_first and is_leader:
                 model.later_runs.mark()
             if self.label:
                 self.label.note_step(is_leader)

@@ -52,7 +52,8 @@ TRAINED = Refusal(
 _REPLACED = Refusal(
     "run {label!r} did not finish, and run {last_run!r} has since changed "
     "model {name!r}",
-    "that run cannot continue. To train all its data again, pass another run=",
+    "that run cannot continue. To train all its data again, pass another run=, "
+    "and abandon=True if run {last_run!r} is unfinished too",
 )
 _UNFINISHED = Refusal(
     "run {last_run!r} of model {name!r} did not finish, and could not continue "

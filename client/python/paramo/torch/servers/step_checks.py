@@ -85,7 +85,8 @@ class StepChecks:
             )
 
     def before_prediction(self, rows: Rows) -> None:
-        """Checks a lookup without gradients in a process that never stepped."""
+        """Checks a lookup without gradients, or an export, in a process that
+        never stepped."""
         self._watched = self._watched or rows  # one check per forward pass
         if (
             rows is self._watched
@@ -95,8 +96,9 @@ class StepChecks:
             raise FailedPrecondition(
                 f"another process trains {self._name!r}, so this model would "
                 "mix current rows with old dense layers",
-                action="predict with PyTorch",
-                hint="call paramo.torch.attach instead of distribute",
+                action="read a model with PyTorch",
+                hint="call paramo.torch.attach instead of distribute, or give "
+                "each trial its own name=",
             )
 
     def _has_changed_gradients(self, tables: TableSet) -> bool:

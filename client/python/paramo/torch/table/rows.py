@@ -295,6 +295,8 @@ class Rows:
         """Surrounds a read of all rows, which must fit the dense layers."""
         self.checks.check_saved()
         self.check_current()
+        if check := getattr(self.owner(), "before_prediction", None):
+            check(self)
         try:
             yield
         except NotFound as error:
