@@ -134,6 +134,20 @@ def test_a_restart_does_not_evaluate_a_mixture(cluster, name, dense):
         assert model().tolist() == [1, 1, 1]
 
 
+@pytest.mark.parametrize("dense", PLACEMENTS[1:])
+def test_only_a_follower_attaches_between_two_saves(address, name, dense):
+    with paramo.connect(address) as own, paramo.connect(address) as cluster:
+        model, run = start(own, name, dense=dense)
+        with run:
+            step(model, run)
+            run.checkpoint()
+            step(model, run)
+            assert stored(cluster, name) is None
+            remote.attach(Counter(), name, cluster, refresh_every=60).close()
+            run.checkpoint()
+            assert stored(cluster, name) == {2}
+
+
 def test_a_trial_cannot_read_a_model_that_another_has_trained(address, name):
     train(address, name)
     other = fork_context(__name__).Process(target=train, args=(address, name))

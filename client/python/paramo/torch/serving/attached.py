@@ -145,7 +145,9 @@ def attach(
         )
         prefix = ""
     else:
-        open_source = functools.partial(_open_live, name, cluster, snapshot)
+        open_source = functools.partial(
+            _open_live, name, cluster, snapshot, refresh_every is not None
+        )
     bind = functools.partial(Binding, model, strict=strict, prefix=prefix)
     attached = Attached(
         model, open_source, bind, unknown, deadline, refresh_every
@@ -395,7 +397,10 @@ def _open_versions(
 
 
 def _open_live(
-    name: str, cluster: Cluster | None, snapshot: tuple[str, Location] | None
+    name: str,
+    cluster: Cluster | None,
+    snapshot: tuple[str, Location] | None,
+    follows: bool,
 ) -> Source:
     if snapshot is not None:
         cluster = restore_locally(name, *snapshot)
@@ -404,7 +409,7 @@ def _open_live(
         saver.save_for_attach(name)
     name = _with_default(name, cluster)
     if snapshot is None:
-        refuse_killed(cluster, name)
+        refuse_killed(cluster, name, follows=follows)
     return LiveSource(cluster, name, is_fixed=snapshot is not None)
 
 

@@ -15,13 +15,17 @@ from paramo.torch.names import table_name
 
 
 def refuse_killed(
-    cluster: Cluster, name: str, clocks: Mapping[str, int] | None = None
+    cluster: Cluster,
+    name: str,
+    clocks: Mapping[str, int] | None = None,
+    follows: bool = False,
 ) -> None:
     """Raises FailedPrecondition if the stored dense layers may be older than
-    the tables, and no worker is left to save newer ones.
+    the tables.
 
     Args:
         clocks: those of the jobs in the snapshot that the cluster holds.
+        follows: the reader will refresh, so live workers may save later.
     """
     store = ModelStore(cluster, name)
     manifest = store.manifest()
@@ -36,7 +40,7 @@ def refuse_killed(
     with contextlib.suppress(PermissionDenied):  # a reader may not see jobs
         if _is_whole(store, manifest.dense, clock):
             return
-        if _has_workers(cluster, job):
+        if follows and _has_workers(cluster, job):
             return
         store.records.forget()  # they may just have saved and left
         if not _is_whole(store, manifest.dense, clock):
@@ -44,8 +48,10 @@ def refuse_killed(
                 f"the workers of {name!r} have not saved its last steps, so "
                 "its tables may be ahead of its dense layers",
                 action="attach a model",
-                hint="attach a version or a checkpoint; or first finish the "
-                "run, from a checkpoint or with keep_tables=True",
+                hint="attach a version or a checkpoint. In the trainer, first "
+                "call optimizer.checkpoint(); to follow a trainer, pass "
+                "refresh_every=. After a kill, first finish the run, from a "
+                "checkpoint or with keep_tables=True",
             )
 
 
