@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/slice.h"
 #include "common/base/status.h"
 #include "common/routing/write_mark.h"
 
@@ -78,7 +79,7 @@ class BatchSender {
     if (import_.keys.empty()) {
       std::iota(batch.keys.begin(), batch.keys.end(), sent_);
     } else {
-      std::ranges::copy(import_.keys.subspan(sent_, batch.keys.size()),
+      std::ranges::copy(SliceUpTo(import_.keys, sent_, batch.keys.size()),
                         batch.keys.begin());
     }
     sent_ += batch.keys.size();

@@ -4,6 +4,7 @@
 #include <span>
 #include <utility>
 
+#include "common/base/slice.h"
 #include "worker/model/initial_weights.h"
 
 namespace paramo {
@@ -27,8 +28,7 @@ KeyedTable::KeyedTable(const JobFile& job, const SparseTable& table,
   const size_t width = table_.rule().slot_floats();
   for (size_t row = 0; row < start.keys.size(); ++row) {
     numbers_[start.keys[row]] = row;
-    table_.rule().SetState(row,
-                           std::span(start.slots).subspan(row * width, width),
+    table_.rule().SetState(row, SliceUpTo(start.slots, row * width, width),
                            start.steps.empty() ? 0 : start.steps[row]);
   }
   Select(table.keys);

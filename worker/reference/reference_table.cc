@@ -7,6 +7,7 @@
 
 #include "absl/types/span.h"
 #include "common/base/check.h"
+#include "common/base/slice.h"
 #include "worker/job/schedule_factor.h"
 
 namespace paramo {
@@ -34,12 +35,12 @@ void ReferenceTable::Append(std::span<const float> values) {
 }
 
 std::span<const float> ReferenceTable::Row(size_t row) const {
-  return std::span(values_).subspan(row * dim_, dim_);
+  return SliceUpTo(values_, row * dim_, dim_);
 }
 
 std::span<float> ReferenceTable::RowOf(std::vector<float>& floats,
                                        size_t row) const {
-  return std::span(floats).subspan(row * dim_, dim_);
+  return SliceUpTo(floats, row * dim_, dim_);
 }
 
 void ReferenceTable::Contribute(float weight, std::span<const uint32_t> rows,

@@ -18,7 +18,7 @@ template <typename T>
 DevicePtr<T> UploadRange(Device& device, std::span<const T> values,
                          size_t begin, size_t end) {
   if (values.empty()) return {};
-  return device.Upload(values.subspan(begin, end - begin));
+  return device.Upload(SliceUpTo(values, begin, end - begin));
 }
 
 class DeviceFeatureModel final : public FeatureModel {
