@@ -753,7 +753,7 @@ TEST_F(DeliveryTest, APushPullPullsOnlyWithOrAfterItsPush) {
   const Claimed claimed = delivery_.Claim(both.flight, now_, effects_);
   delivery_.OnReply(
       claimed,
-      {Refusal(absl::StatusCode::kUnavailable, Reason::kNone), Answer(both, 1)},
+      std::vector<SectionResult>{Refusal(absl::StatusCode::kUnavailable, Reason::kNone), Answer(both, 1)},
       now_, effects_);
   EXPECT_FALSE(Done(call));
   EXPECT_TRUE(TakeSends().empty());

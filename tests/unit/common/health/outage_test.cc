@@ -3,6 +3,8 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include <vector>
+
 #include "tests/unit/common/health/observed_cluster.h"
 
 namespace paramo::health {
@@ -30,8 +32,8 @@ class OutageTest : public ::testing::Test, public ObservedCluster {
 TEST_F(OutageTest, OnlyTheGivenShardsAreExplained) {
   Stop(3);
   Stop(4);
-  EXPECT_FALSE(ExplainOutage(state, {0, 99}));
-  EXPECT_EQ(ExplainOutage(state, {0, 1}).value().Describe(),
+  EXPECT_FALSE(ExplainOutage(state, std::vector<ShardId>{0, 99}));
+  EXPECT_EQ(ExplainOutage(state, std::vector<ShardId>{0, 1}).value().Describe(),
             "shard 1 is offline: it waits for server 3 (s3), server 4 (s4)");
 }
 

@@ -98,9 +98,9 @@ TEST(Scorer, ARowMayReachItsOwnScoreAtAnyMagnitude) {
         << "case " << i;
   }
   const float row[] = {3, 4};
-  EXPECT_FALSE(Scorer({2, 0}, 2, Similarity::kDot)
+  EXPECT_FALSE(Scorer(std::vector<float>{2, 0}, 2, Similarity::kDot)
                    .MayReach({row, row, row, row}, 6.001F));
-  EXPECT_FALSE(Scorer({2, 0}, 2, Similarity::kCosine)
+  EXPECT_FALSE(Scorer(std::vector<float>{2, 0}, 2, Similarity::kCosine)
                    .MayReach({row, row, row, row}, 0.601F));
 }
 
@@ -128,8 +128,8 @@ TEST(CheckQueries, TakesTheLimitsAndNoMore) {
   EXPECT_FALSE(accepts(4097, 1, 1));
   EXPECT_TRUE(accepts(8, 65536, 1));
   EXPECT_FALSE(accepts(9, 65536, 1));
-  EXPECT_FALSE(CheckQueries({1, 2, 3}, 2, 1).ok());
-  EXPECT_FALSE(CheckQueries({1, kInfinity}, 2, 1).ok());
+  EXPECT_FALSE(CheckQueries(std::vector<float>{1, 2, 3}, 2, 1).ok());
+  EXPECT_FALSE(CheckQueries(std::vector<float>{1, kInfinity}, 2, 1).ok());
 }
 
 }  // namespace

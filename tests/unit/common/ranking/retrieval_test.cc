@@ -56,7 +56,8 @@ struct Matrix : SearchSource {
   absl::Status VisitKeys(std::span<const Key> wanted,
                          Visitor visit) const override {
     for (const Key key : wanted) {
-      if (key < size()) visit({key}, {&values[key * kWidth], kWidth});
+      if (key < size())
+        visit(std::vector<Key>{key}, {&values[key * kWidth], kWidth});
     }
     return absl::OkStatus();
   }
@@ -74,7 +75,8 @@ class IndexedRetrieval : public testing::TestWithParam<Similarity> {
   Retrieved Find(std::span<const float> queries, size_t k, RecallTuner* tuner,
                  const SearchFilter& filter = {}, size_t effort = 0) const {
     const SearchPart part = {&rows_, tuner ? index_.get() : nullptr, tuner};
-    return FindBest({queries, k, GetParam(), filter, effort}, kWidth, {part})
+    return FindBest({queries, k, GetParam(), filter, effort}, kWidth,
+                    {&part, 1})
         .value();
   }
 
@@ -151,7 +153,8 @@ TEST_P(IndexedRetrieval, ReturnsAllCandidatesIfTheyAreFewerThanK) {
   EXPECT_EQ(all.indexed_queries, 1U);
   EXPECT_THAT(KeysOf(all.best[0]), testing::UnorderedElementsAre(0, 1, 2));
   const std::vector<Key> allow = {2, 9999, 1, 2, 7};
-  Retrieved some = Find(query, 10, &tuner_, *SearchFilter::Create(allow, {1}));
+  Retrieved some = Find(query, 10, &tuner_,
+                        *SearchFilter::Create(allow, std::vector<Key>{1}));
   EXPECT_THAT(KeysOf(some.best[0]), testing::ElementsAre(2));
 }
 
@@ -280,7 +283,7 @@ TEST(Retrieval, RefusesInputPastItsLimits) {
   std::vector<Key> keys(kFilterKeysMax);
   EXPECT_TRUE(SearchFilter::Create(keys, {}).ok());
   for (const auto& filter :
-       {SearchFilter::Create(keys, {1}),
+       {SearchFilter::Create(keys, std::vector<Key>{1}),
         SearchFilter::Create(keys, {}, {std::vector<Key>{1}}, 1),
         SearchFilter::Create(std::nullopt, {}, {std::vector<Key>{1}}, 2)}) {
     EXPECT_TRUE(absl::IsInvalidArgument(filter.status()));

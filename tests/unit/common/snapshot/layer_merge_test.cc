@@ -11,16 +11,29 @@ namespace paramo {
 namespace {
 
 TEST(LayerMergeTest, LeavesTheFirstLayerAndLargeIncrements) {
-  EXPECT_EQ(ChooseLayersToMerge({1, 5, 5}).value().begin, 1);
-  EXPECT_EQ(ChooseLayersToMerge({1000, 16, 5, 5, 5}).value().begin, 2);
-  EXPECT_EQ(ChooseLayersToMerge({1000, 15, 5, 5, 5}).value().begin, 1);
-  EXPECT_FALSE(ChooseLayersToMerge({1000, 4, 2, 1}).has_value());
+  EXPECT_EQ(ChooseLayersToMerge(std::vector<uint64_t>{1, 5, 5}).value().begin,
+            1);
+  EXPECT_EQ(ChooseLayersToMerge(std::vector<uint64_t>{1000, 16, 5, 5, 5})
+                .value()
+                .begin,
+            2);
+  EXPECT_EQ(ChooseLayersToMerge(std::vector<uint64_t>{1000, 15, 5, 5, 5})
+                .value()
+                .begin,
+            1);
+  EXPECT_FALSE(
+      ChooseLayersToMerge(std::vector<uint64_t>{1000, 4, 2, 1}).has_value());
 }
 
 TEST(LayerMergeTest, StaysWithinTheRecordLimit) {
   constexpr uint64_t kHalf = kMergedRecordsMax / 2;
-  EXPECT_EQ(ChooseLayersToMerge({1, 1, kHalf, kHalf}).value().begin, 2);
-  EXPECT_FALSE(ChooseLayersToMerge({1, 1, kHalf, kHalf + 1}).has_value());
+  EXPECT_EQ(ChooseLayersToMerge(std::vector<uint64_t>{1, 1, kHalf, kHalf})
+                .value()
+                .begin,
+            2);
+  EXPECT_FALSE(
+      ChooseLayersToMerge(std::vector<uint64_t>{1, 1, kHalf, kHalf + 1})
+          .has_value());
 }
 
 // No key repeats, which is the worst case.

@@ -8,6 +8,7 @@
 #include <filesystem>
 #include <fstream>
 #include <span>
+#include <vector>
 
 #include "absl/strings/str_cat.h"
 
@@ -43,15 +44,15 @@ class NpzTest : public testing::Test {
 TEST_F(NpzTest, NumPyReadsEveryArray) {
   auto npz = NpzWriter::Create(path_);
   ASSERT_TRUE(npz.ok()) << npz.status();
-  ASSERT_TRUE((*npz)->Begin("keys", "<u8", {3}).ok());
+  ASSERT_TRUE((*npz)->Begin("keys", "<u8", std::vector<uint64_t>{3}).ok());
   const uint64_t keys[] = {1, 2, 18446744073709551615u};
   ASSERT_TRUE((*npz)->Append(std::span<const uint64_t>(keys)).ok());
-  ASSERT_TRUE((*npz)->Begin("values", "<f4", {3, 2}).ok());
+  ASSERT_TRUE((*npz)->Begin("values", "<f4", std::vector<uint64_t>{3, 2}).ok());
   const float first[] = {0.5f, 1.5f};
   const float rest[] = {2.5f, 3.5f, 4.5f, -5.5f};
   ASSERT_TRUE((*npz)->Append(std::span<const float>(first)).ok());
   ASSERT_TRUE((*npz)->Append(std::span<const float>(rest)).ok());
-  ASSERT_TRUE((*npz)->Begin("none", "<f4", {0, 2}).ok());
+  ASSERT_TRUE((*npz)->Begin("none", "<f4", std::vector<uint64_t>{0, 2}).ok());
   ASSERT_TRUE((*npz)->Append(std::span<const float>()).ok());
   ASSERT_TRUE((*npz)->Finish().ok());
   EXPECT_EQ(Python("print(sorted(a), a['keys'].tolist(), a['values'].tolist(),"
@@ -69,7 +70,8 @@ TEST_F(NpzTest, AnIncompleteArrayLeavesNoFile) {
   {
     auto npz = NpzWriter::Create(path_);
     ASSERT_TRUE(npz.ok());
-    ASSERT_TRUE((*npz)->Begin("value", "<f4", {2, 2}).ok());
+    ASSERT_TRUE(
+        (*npz)->Begin("value", "<f4", std::vector<uint64_t>{2, 2}).ok());
     const float half[] = {1, 2};
     ASSERT_TRUE((*npz)->Append(std::span<const float>(half)).ok());
     EXPECT_FALSE((*npz)->Finish().ok());
@@ -89,7 +91,8 @@ TEST_F(NpzTest, ReportsAFullDisk) {
   auto npz = NpzWriter::Create(path_);
   ASSERT_TRUE(npz.ok());
   std::vector<float> values(1 << 20);
-  absl::Status status = (*npz)->Begin("value", "<f4", {values.size()});
+  absl::Status status =
+      (*npz)->Begin("value", "<f4", std::vector<uint64_t>{values.size()});
   if (status.ok()) status = (*npz)->Append(std::span<const float>(values));
   if (status.ok()) status = (*npz)->Finish();
   EXPECT_THAT(std::string(status.message()),

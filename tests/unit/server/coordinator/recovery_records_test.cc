@@ -3,6 +3,8 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include <vector>
+
 #include "common/routing/lineage.h"
 #include "paramo/v1/stored.pb.h"
 
@@ -27,7 +29,7 @@ class RecoveryRecordsTest : public ::testing::Test {
   }
 
   v1::DataLoss Lose(const ShardLoss& loss) {
-    records_.AddLosses({loss}, state_, absl::UnixEpoch(), {}, evidence_);
+    records_.AddLosses({&loss, 1}, state_, absl::UnixEpoch(), {}, evidence_);
     return *cluster_.losses().rbegin();
   }
   absl::Status Erase(uint32_t table, Lsn lsn) {
@@ -65,9 +67,9 @@ TEST_F(RecoveryRecordsTest, AnAcknowledgementCoversOnlyWhatWasSeen) {
   const uint64_t seen = Lose({0, LossCause::kCrash}).id();
   const v1::DataLoss grown = Lose({1, LossCause::kCrash});
   EXPECT_THAT(grown.shards(), ElementsAre(0, 1));
-  records_.Acknowledge({seen});
+  records_.Acknowledge(std::vector<uint64_t>{seen});
   EXPECT_EQ(cluster_.losses_size(), 1);
-  records_.Acknowledge({grown.id()});
+  records_.Acknowledge(std::vector<uint64_t>{grown.id()});
   EXPECT_THAT(cluster_.losses(), IsEmpty());
 }
 
