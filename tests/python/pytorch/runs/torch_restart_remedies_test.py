@@ -14,6 +14,9 @@ from paramo.torch.open_runs import Reason  # noqa: E402
 from paramo.torch.run import attempts  # noqa: E402
 from support.replicas import die, in_threads  # noqa: E402
 from torch import nn  # noqa: E402
+from torch.distributed.checkpoint.state_dict import (  # noqa: E402
+    get_model_state_dict,
+)
 
 pytestmark = pytest.mark.filterwarnings("ignore:Detected call of")
 IDS = torch.arange(2)
@@ -219,7 +222,7 @@ def test_a_state_from_a_refused_restart_is_refused(cluster, name, dense):
     step(*(killed := start()))
     kill(killed[1], dense)
     model, run = start()
-    state = copy.deepcopy(model.state_dict())
+    state = copy.deepcopy(get_model_state_dict(model))
     with pytest.raises(paramo.FailedPrecondition, match="keep_tables"):
         torch.save({"model": model.state_dict()}, io.BytesIO())
     kill(run, dense)

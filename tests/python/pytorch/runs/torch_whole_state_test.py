@@ -12,10 +12,15 @@ import paramo.torch as remote  # noqa: E402
 from paramo.torch.open_runs import Reason  # noqa: E402
 from paramo.torch.run import interrupts  # noqa: E402
 from paramo.torch.run.stepper import Stepper  # noqa: E402
+from safetensors import torch as safetensors  # noqa: E402
 from support.processes import fork_context  # noqa: E402
 from support.replicas import die, in_threads  # noqa: E402
 from support.waiting import TIMEOUT  # noqa: E402
 from torch import nn  # noqa: E402
+from torch.distributed import checkpoint as dcp  # noqa: E402
+from torch.distributed.checkpoint.state_dict import (  # noqa: E402
+    get_model_state_dict,
+)
 
 PLACEMENTS = "servers", "allreduce", "external"
 
@@ -132,6 +137,49 @@ def test_a_restart_does_not_evaluate_a_mixture(cluster, name, dense):
         model.load_state_dict(state[0])
         run.load_state_dict(state[1])
         assert model().tolist() == [1, 1, 1]
+
+
+@pytest.mark.filterwarnings("ignore:.*(single process|TypedStorage)")
+@pytest.mark.parametrize("loader", ["safetensors", "dcp"])
+@pytest.mark.parametrize("dense", PLACEMENTS[1:])
+def test_a_restart_saves_no_mixture(cluster, name, dense, loader, tmp_path):
+    model, run = start(cluster, name, dense=dense)
+    step(model, run)
+    safetensors.save_file(model.state_dict(), file := tmp_path / "model")
+    dcp.save(model.state_dict(), checkpoint_id=tmp_path / "dcp")
+    moments = copy.deepcopy(run.state_dict())
+    kill(run, dense)
+    model, run = start(cluster, name, dense=dense)
+    with run:
+        for save in (
+            lambda: copy.deepcopy(model),
+            lambda: copy.deepcopy(model.state_dict()),
+            lambda: [x.clone() for x in model.state_dict().values()],
+            lambda: safetensors.save_file(model.state_dict(), tmp_path / "a"),
+            lambda: dcp.save(
+                get_model_state_dict(model), checkpoint_id=tmp_path / "b"
+            ),
+        ):
+            with pytest.raises(BaseException, match="load a checkpoint"):
+                save()  # DCP wraps the error in a BaseException
+        if loader == "dcp":
+            state = model.state_dict()
+            dcp.load(state, checkpoint_id=tmp_path / "dcp")
+            model.load_state_dict(state)
+        else:
+            safetensors.load_model(model, file)
+        run.load_state_dict(moments)
+        assert model().tolist() == [1, 1, 1]
+
+
+def test_a_lone_hybrid_can_be_attached_after_a_checkpoint(cluster, name):
+    model, run = start(cluster, name, dense="allreduce")
+    with run:
+        step(model, run)
+        run.checkpoint()
+        assert stored(cluster, name) == {1}
+        step(model, run)
+        assert stored(cluster, name) == {2}
 
 
 @pytest.mark.parametrize("dense", PLACEMENTS[1:])

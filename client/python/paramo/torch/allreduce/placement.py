@@ -209,13 +209,16 @@ class OnWorkers(Placement):
         return Outcome(is_chosen=is_root)
 
     def save(self) -> None:
+        self._saves.save(**self._tables_step())
+
+    def save_last_step(self) -> None:
+        self._saves.save_without_changes(**self._tables_step())
+
+    def _tables_step(self) -> dict[str, int]:
         """A hybrid also records that its tables are at the save's step."""
         self._has_left_at = bool(self._member.job)
         steps = self._state.progress.steps
-        self._saves.save(**({"left_at": steps} if self._has_left_at else {}))
-
-    def save_last_step(self) -> None:
-        self._saves.save_without_changes()
+        return {"left_at": steps} if self._has_left_at else {}
 
     def save_last(self) -> Outcome | None:
         plan = self.last_plan

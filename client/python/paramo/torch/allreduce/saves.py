@@ -154,10 +154,10 @@ class Saves:
         self._periodic.note_saved()
 
     @interrupts.protected()
-    def save_without_changes(self) -> None:
+    def save_without_changes(self, **run: Any) -> None:
         self._writer.wait()
         instead = self._replica.last_step.values()
-        self._write(self._replica.parts(False, instead), self.clock())
+        self._write(self._replica.parts(False, instead), self.clock(), **run)
         self._periodic.note_saved()
 
     def save_last_residuals(self) -> None:

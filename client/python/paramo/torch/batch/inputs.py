@@ -36,7 +36,7 @@ def check_keys(rows: Rows, ids: Tensor) -> None:
         rows.check_current(is_lookup=True)
     if rows.role.awaits_load:
         if (match := rows.role.match()) and match.is_refused:
-            match.check()
+            raise match.error()
 
 
 def make_call(

@@ -48,12 +48,7 @@ class StepMatch:
         if not self._problem:
             return False
         if self.is_refused:
-            raise FailedPrecondition(
-                self._problem,
-                action=f"continue model {self._state.name}",
-                hint=f"{_LOAD}. Without a checkpoint, start anew with a new "
-                f'run= and existing="reset". {_KEEP}',
-            )
+            raise self.error()
         lacks_load = self._lacks_load()
         problem = self._problem
         self._problem = ""
@@ -61,6 +56,14 @@ class StepMatch:
         if lacks_load:
             warn(f"{problem}. keep_tables=True accepts that")
         return True
+
+    def error(self) -> FailedPrecondition:
+        return FailedPrecondition(
+            self._problem,
+            action=f"continue model {self._state.name}",
+            hint=f"{_LOAD}. Without a checkpoint, start anew with a new "
+            f'run= and existing="reset". {_KEEP}',
+        )
 
     def check_state(self, was_refused: bool) -> None:
         """Raises FailedPrecondition for a state that was saved while

@@ -103,6 +103,8 @@ class TableModule(nn.Module):
 
     def __deepcopy__(self, memo: dict[int, Any]) -> TableModule:
         self._settle()
+        if (match := self._rows.role.match()) and match.is_refused:
+            raise match.error()
         other = memo[id(self)] = type(self).__new__(type(self))
         memo[id(self.cluster)] = self.cluster
         copy.deepcopy(self._rows, memo)  # maps the weights first
@@ -153,15 +155,22 @@ class TableModule(nn.Module):
             own = destination._metadata.setdefault(prefix[:-1], {})
             own["weight"] = metadata
         is_plain = "weight" in entries  # as in torch.nn
-        if not is_plain and callers.in_distributed_checkpoint():
+        needs_caller = rows.role.awaits_load or not is_plain
+        is_template = needs_caller and callers.in_distributed_checkpoint()
+        if is_template and not is_plain:
             destination[prefix + "weight"] = checkpoint.in_one_entry(entries)
             rows.checks.saved_rows.note_copy(entries.values(), rows.role.match)
             return
+        match = rows.role.match()
+        if match and match.is_refused and not is_template:
+            placeholder = unsaved.AwaitingLoad(match.error())
+            for key in entries.keys() & {"weight", "values"}:
+                entries[key] = placeholder.like(entries[key])
         copied = entries.get("weight", entries.get("values"))
         if type(copied) is Tensor:
             rows.checks.copies.add(copied)
         for key, value in entries.items():
-            is_fixed = key in ("weight", "seed", "init")
+            is_fixed = key in ("weight", "seed", "init") or value.is_meta
             destination[prefix + key] = (
                 value if is_fixed else value.as_subclass(Resizable)
             )

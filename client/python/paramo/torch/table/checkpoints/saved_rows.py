@@ -113,6 +113,7 @@ class SavedRows:
             InvalidArgument: it lacks a table's rows, or has older ones.
         """
         unsaved.check_saved(state)
+        check_run_is_whole([state])
         if isinstance(state, dict | list):
             for value in state.values() if isinstance(state, dict) else state:
                 SavedRows.check_save(value)
@@ -246,7 +247,7 @@ def check_usable(entries: Collection[Any]) -> None:
 
 def check_run_is_whole(entries: Iterable[Any]) -> None:
     """Raises FailedPrecondition for rows of a restart that must load first."""
-    tensors = (x for x in entries if issubclass(type(x), Tensor))
+    tensors = (x for x in entries if issubclass(type(x), Tensor | tuple))
     for owner in {x.owner for x in map(_find_copy, tensors) if x}:
         if (match := owner._match()) and match.is_refused:
             match.check()

@@ -91,6 +91,9 @@ def _fit(template: Any, saved: Any) -> None:
         if entry is None or isinstance(entry, dict):
             _fit(value, entry)
             continue
+        if isinstance(getattr(value, "source", None), unsaved.AwaitingLoad):
+            template[key] = allocate(entry)
+            continue
         unsaved.check_saved(value)
         has_rows = SavedRows.expect_load(value)
         if (

@@ -45,6 +45,24 @@ class Unsaved(Source):
         return f"Unsaved({self._message!r})"
 
 
+class AwaitingLoad(Unsaved):
+    """Stands for the rows of a restart that has older dense layers. A load may
+    use the entry as its template."""
+
+    def __init__(self, error: Exception) -> None:
+        self._error = error
+        self._message = str(error)
+
+    def like(self, weight: Tensor) -> Tensor:
+        """On the meta device, loaders do not ask for the entry's memory."""
+        return super().like(weight.to("meta"))
+
+    def refuse(self, *_: Any, **__: Any) -> NoReturn:
+        raise self._error
+
+    shortcut = read = rebind = too_large = __reduce_ex__ = refuse
+
+
 class _Entry(Virtual):
     """Also refuses savers that read a tensor's memory, as safetensors does."""
 
