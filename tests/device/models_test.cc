@@ -162,7 +162,12 @@ Outcome RunFeatures(const Step& s) {
                            labels,  targets, weights};
   SparseStep step, other;
   model->Prepare(batch, step);
-  if (s.interrupt) model->Prepare({{0, 1}, {5}, {2.0f}, {}, {}}, other);
+  if (s.interrupt) {
+    const std::vector<uint32_t> one_example = {0, 1};
+    const uint64_t key = 5;
+    const float value = 2;
+    model->Prepare({one_example, {&key, 1}, {&value, 1}, {}, {}}, other);
+  }
   std::vector<SparseTable> tables = model->tables();
   if (kJoined) {
     tables[kWeightTable].dim += std::exchange(tables[kEmbeddingTable].dim, 0);
@@ -422,7 +427,7 @@ TEST_P(EmulatorTest, AGrowingBufferFreesItsPinnedMemory) {
   const size_t before = live();
   TensorBuffer buffer(devices_.get());
   for (size_t floats = 100; floats < 100000; floats *= 2) {
-    buffer.Resize({floats, 1});
+    buffer.Resize(std::vector<size_t>{floats, 1});
     EXPECT_EQ(live(), before + 1);
   }
 }

@@ -88,10 +88,10 @@ TEST(FeaturePacker, RefusesFieldsThatNoReaderReturns) {
   format.numeric = {"x"};
   format.categorical = {"c"};
   const FeaturePacker packer(format);
-  EXPECT_TRUE(packer.CanPack({{7, 1, 1}}));
-  EXPECT_FALSE(packer.CanPack({{7, 1, 0}}));
-  EXPECT_FALSE(packer.CanPack({{7, 1, 1}, {7, 1, 0}}));
-  EXPECT_FALSE(packer.CanPack({{7, 1, 1}, {7, 1, 2}}));
+  EXPECT_TRUE(packer.CanPack(std::vector<Feature>{{7, 1, 1}}));
+  EXPECT_FALSE(packer.CanPack(std::vector<Feature>{{7, 1, 0}}));
+  EXPECT_FALSE(packer.CanPack(std::vector<Feature>{{7, 1, 1}, {7, 1, 0}}));
+  EXPECT_FALSE(packer.CanPack(std::vector<Feature>{{7, 1, 1}, {7, 1, 2}}));
 }
 
 TEST(RecordFile, FindsShortAndLongRecordsWhileTheFileGrows) {
@@ -111,7 +111,8 @@ TEST(RecordFile, FindsShortAndLongRecordsWhileTheFileGrows) {
       ASSERT_EQ(std::string(found.starts[i], expected.size()), expected);
     }
   }
-  ASSERT_EQ(file.Find({7, 20'000, 3}, found), absl::OkStatus());
+  ASSERT_EQ(file.Find(std::vector<uint64_t>{7, 20'000, 3}, found),
+            absl::OkStatus());
   EXPECT_TRUE(found.copies.empty());  // so no record took a system call
 }
 
@@ -121,16 +122,19 @@ TEST(CacheForecast, RefusesOnlyByFilesLikeThoseThatWereRead) {
   const DataBlock packed = {.path = "a.gz", .bytes = 2'000'000, .text = text};
   const DataBlock huge = {
       .path = "b", .bytes = uint64_t{1} << 62, .text = text};
-  CacheForecast mixed(testing::TempDir(), {packed, huge}, /*shares=*/1);
+  CacheForecast mixed(testing::TempDir(), std::vector<DataBlock>{packed, huge},
+                      /*shares=*/1);
   EXPECT_EQ(mixed.CheckRoom(1e6, 20'000'000), absl::OkStatus());
-  CacheForecast plain(testing::TempDir(), {huge, packed}, /*shares=*/1);
+  CacheForecast plain(testing::TempDir(), std::vector<DataBlock>{huge, packed},
+                      /*shares=*/1);
   EXPECT_EQ(plain.CheckRoom(1e3, 1000), absl::OkStatus());  // still in memory
   EXPECT_TRUE(absl::IsResourceExhausted(plain.CheckRoom(20e6, 20'000'000)));
 }
 
 TEST(CacheForecast, WarnsOnceIfAShareWillNotFit) {
   const DataBlock block = {.path = "huge", .bytes = 4'000'000'000'000'000'000};
-  CacheForecast forecast(testing::TempDir(), {block}, /*shares=*/4);
+  CacheForecast forecast(testing::TempDir(), std::vector<DataBlock>{block},
+                         /*shares=*/4);
   testing::internal::CaptureStderr();
   forecast.Observe(10, 1000);
   forecast.Observe(40e6, 20'000'000);

@@ -7,6 +7,7 @@
 #include <cmath>
 #include <map>
 #include <numeric>
+#include <vector>
 
 #include "worker/data/indexed_dataset.h"
 #include "worker/data/shares/batch_plan.h"
@@ -106,7 +107,7 @@ TEST(Partition, StratifiedShardsHoldEachLabelInItsShare) {
 }
 
 TEST(Partition, HistogramCountsLabels) {
-  EXPECT_EQ(LabelHistogram({1, 0, 1, 1}),
+  EXPECT_EQ(LabelHistogram(std::vector<int32_t>{1, 0, 1, 1}),
             "4 examples: label 0 1 (25.0 %), label 1 3 (75.0 %)");
   std::vector<int32_t> many(30);
   std::iota(many.begin(), many.end(), 0);

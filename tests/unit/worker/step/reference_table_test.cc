@@ -8,6 +8,7 @@
 #include <fstream>
 #include <sstream>
 #include <string>
+#include <vector>
 
 #include "tests/paths.h"
 #include "worker/job/schedule_factor.h"
@@ -28,14 +29,17 @@ JobFile PlainSgd(double lr) {
 // Two ranks with 1 and 3 examples: mean = 1/4 a + 3/4 b.
 TEST(ReferenceTable, ARoundIsTheWeightedMeanOfItsContributions) {
   ReferenceTable table(PlainSgd(1), /*dim=*/2, {0, 0, 10, 10, 20, 20});
-  table.Contribute(0.25f, {2, 0}, {4, 8, 40, 80});
-  table.Contribute(0.75f, {2}, {12, 16});
+  table.Contribute(0.25f, std::vector<uint32_t>{2, 0},
+                   std::vector<float>{4, 8, 40, 80});
+  table.Contribute(0.75f, std::vector<uint32_t>{2}, std::vector<float>{12, 16});
   table.Close(0);
   EXPECT_THAT(table.values(),
               ElementsAre(-10, -20, 10, 10, 20 - 1 - 9, 20 - 2 - 12));
   EXPECT_THAT(table.Row(1), ElementsAre(10, 10));
 
-  table.Contribute(1, {1}, {1, 2});  // nothing is left of the round before
+  table.Contribute(
+      1, std::vector<uint32_t>{1},
+      std::vector<float>{1, 2});  // nothing is left of the round before
   table.Close(1);
   EXPECT_THAT(table.values(), ElementsAre(-10, -20, 9, 8, 10, 6));
 }
@@ -43,7 +47,7 @@ TEST(ReferenceTable, ARoundIsTheWeightedMeanOfItsContributions) {
 TEST(ReferenceTable, TheLastRowMayBeShort) {
   ReferenceTable table(PlainSgd(1), /*dim=*/2, {0, 0, 0});
   EXPECT_EQ(table.rows(), 2u);
-  table.Contribute(1, {0, 1}, {1, 2, 3});
+  table.Contribute(1, std::vector<uint32_t>{0, 1}, std::vector<float>{1, 2, 3});
   table.Close(0);
   EXPECT_THAT(table.values(), ElementsAre(-1, -2, -3));
 }
@@ -53,7 +57,7 @@ TEST(ReferenceTable, TheScheduleTakesTheRoundsClock) {
   job.schedule.warmup = 4;
   ReferenceTable table(job, /*dim=*/1, {0});
   for (uint64_t clock = 0; clock < 5; ++clock) {
-    table.Contribute(1, {0}, {1});
+    table.Contribute(1, std::vector<uint32_t>{0}, std::vector<float>{1});
     table.Close(clock);
   }
   EXPECT_THAT(table.values(), ElementsAre(-(0.25f + 0.5f + 0.75f + 1 + 1)));
@@ -64,23 +68,23 @@ TEST(ReferenceTable, ClipsTheMean) {
   JobFile job = PlainSgd(1);
   job.clipping.value = 3;
   ReferenceTable table(job, /*dim=*/2, {0, 0});
-  table.Contribute(0.5f, {0}, {100, 8});
-  table.Contribute(0.5f, {0}, {-98, 8});
+  table.Contribute(0.5f, std::vector<uint32_t>{0}, std::vector<float>{100, 8});
+  table.Contribute(0.5f, std::vector<uint32_t>{0}, std::vector<float>{-98, 8});
   table.Close(0);
   EXPECT_THAT(table.values(), ElementsAre(-1, -3));
 }
 
 TEST(Clip, ByValueThenByNorm) {
   std::vector<float> gradient = {30, -0.5f, 4};
-  Clip({.value = 4, .norm = 0}, absl::MakeSpan(gradient));
+  Clip({.value = 4, .norm = 0}, gradient);
   EXPECT_THAT(gradient, ElementsAre(4, -0.5f, 4));
   gradient = {30, -3};
-  Clip({.value = 4, .norm = 2.5}, absl::MakeSpan(gradient));  // 4, -3: half
+  Clip({.value = 4, .norm = 2.5}, gradient);  // 4, -3: half
   EXPECT_THAT(gradient, ElementsAre(2, -1.5f));
   gradient = {3, 4};
-  Clip({.value = 0, .norm = 5}, absl::MakeSpan(gradient));  // not longer
+  Clip({.value = 0, .norm = 5}, gradient);  // not longer
   EXPECT_THAT(gradient, ElementsAre(3, 4));
-  Clip({}, absl::MakeSpan(gradient));
+  Clip({}, gradient);
   EXPECT_THAT(gradient, ElementsAre(3, 4));
 }
 
