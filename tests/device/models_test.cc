@@ -163,7 +163,7 @@ Outcome RunFeatures(const Step& s) {
   SparseStep step, other;
   model->Prepare(batch, step);
   if (s.interrupt) {
-    const std::vector<uint32_t> one_example = {0, 1};
+    const std::vector<uint64_t> one_example = {0, 1};
     const uint64_t key = 5;
     const float value = 2;
     model->Prepare({one_example, {&key, 1}, {&value, 1}, {}, {}}, other);

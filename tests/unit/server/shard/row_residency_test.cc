@@ -5,9 +5,9 @@
 
 #include <functional>
 #include <memory>
-#include <span>
 #include <vector>
 
+#include "absl/types/span.h"
 #include "tests/unit/server/shard/cold_test_util.h"
 #include "tests/unit/server/shard/state_fixture.h"
 
@@ -32,7 +32,7 @@ class RowResidencyTest : public TransferFixture {
     pull_.is_pull = true;
     pull_.data = std::make_shared<RequestData>();
     pull_.data->keys = keys_;
-    pull_.keys = std::span(pull_.data->keys);
+    pull_.keys = absl::MakeSpan(pull_.data->keys);
     pull_.deadline = absl::Seconds(5);
     pull_.parts.emplace_back().entry.table = kTable;
     pull_.parts[0].keys = pull_.keys;

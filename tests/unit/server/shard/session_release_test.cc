@@ -1,6 +1,8 @@
 // Sessions that become idle, and sessions whose leases end.
 #include <gmock/gmock.h>
 
+#include <vector>
+
 #include "absl/strings/str_cat.h"
 #include "tests/unit/server/shard/shard_harness.h"
 
@@ -151,7 +153,8 @@ TEST_F(SessionReleaseTest, StoredSessionsShrinkAndAreThenReleased) {
 TEST_F(SessionReleaseTest, Rule2_14_AClosedSessionKeepsOnlyItsNumber) {
   constexpr SessionId kClients = 200;
   for (SessionId id = 1; id <= kClients; ++id) {
-    closed_.Add({id});  // a backup may hear of that before it has the pushes
+    closed_.Add(std::vector<SessionId>{
+        id});  // a backup may hear of that before it has the pushes
     for (SeqNo seq = 1; seq <= kSessionWindow; ++seq) Push(id, seq);
   }
   constexpr SessionId kOpen = kClients + 1;
@@ -170,7 +173,7 @@ TEST_F(SessionReleaseTest, Rule2_14_AClosedSessionKeepsOnlyItsNumber) {
 TEST(ClosedSessions, KeepsTheNewest) {
   ClosedSessions closed;
   for (SessionId id = 1; id <= kSessionsPerShardMax + 1; ++id) {
-    closed.Add({id, id});
+    closed.Add(std::vector<SessionId>{id, id});
   }
   EXPECT_FALSE(closed.Contains(1));
   EXPECT_TRUE(closed.Contains(2));

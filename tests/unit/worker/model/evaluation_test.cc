@@ -21,7 +21,7 @@ TEST(MetricsTest, WeightsCountAsRepeatedExamples) {
   batch.labels = {1, 0, 0, 1};
   batch.weights = {2, 1, 3, 0};
   Metrics metrics(/*regression=*/false);
-  metrics.Add(batch, {0, -1, 0, -5});
+  metrics.Add(batch, std::vector<float>{0, -1, 0, -5});
   // The positive beats a weight of 1 and ties with 3: (1 + 3 / 2) / 4.
   EXPECT_DOUBLE_EQ(metrics.Finish().metric, 0.625);
 }
@@ -32,7 +32,7 @@ TEST(MetricsTest, ARegressionHasAWeightedRmse) {
   batch.targets = {1, 5};
   batch.weights = {3, 1};
   Metrics metrics(/*regression=*/true);
-  metrics.Add(batch, {2, 2});
+  metrics.Add(batch, std::vector<float>{2, 2});
   const Evaluation result = metrics.Finish();
   EXPECT_DOUBLE_EQ(result.metric, std::sqrt((3 * 1 + 1 * 9) / 4.0));
   EXPECT_EQ(result.FormatFigures(" "), " mean_score 2.0000 mean_label 2.0000");
@@ -45,7 +45,7 @@ TEST(MetricsTest, GroupsWithBothClassesCountByTheirWeight) {
   batch.labels = {1, 1, 0, 0, 1, 0, 1, 0, 0};
   batch.weights = {1, 1, 1, 1, 5, 0, 1, 1, 4};
   Metrics metrics(/*regression=*/false);
-  metrics.Add(batch, {2, 3, 1, 3, 0, 1, 0, 1, 0});
+  metrics.Add(batch, std::vector<float>{2, 3, 1, 3, 0, 1, 0, 1, 0});
   const Evaluation result = metrics.Finish();
   // Group 7 has the AUC 1 and the weight 6, and group 8 has 0.5 and 2. The
   // negative of group 9 has no weight, and 0 is no group: (6 + 1) / 8.
@@ -172,7 +172,7 @@ FeatureScaler FitInTwoParts(const std::vector<float>& values,
   for (const size_t first : {0, 1}) {
     FeatureScaler part(format);
     for (size_t i = first; i < values.size(); i += 2) {
-      part.Observe({{7, values[i], 0}});
+      part.Observe(std::vector<Feature>{{7, values[i], 0}});
     }
     EXPECT_TRUE(whole.Merge(part.Encode()).ok());
   }
@@ -195,8 +195,8 @@ TEST(FeatureScalerTest, LeavesOutSentinelsAndLimitsThem) {
     EXPECT_NEAR(scaler.Observed(7)->deviation / clean.deviation, 1, 1e-9);
     SparseFeatures scaled;
     for (const FeatureScaler& own : {scaler, FitInTwoParts(values, 3)}) {
-      own.AppendScaled({{7, 3e38F, 0}}, scaled);
-      own.AppendScaled({{7, -999, 0}}, scaled);
+      own.AppendScaled(std::vector<Feature>{{7, 3e38F, 0}}, scaled);
+      own.AppendScaled(std::vector<Feature>{{7, -999, 0}}, scaled);
     }
     EXPECT_THAT(scaled.keys, ::testing::ElementsAre(8, 6, 7, 7));
     EXPECT_THAT(scaled.values, ::testing::ElementsAre(1, 1, 10, -10));
@@ -212,7 +212,7 @@ float ScaleAfterDay(const std::vector<float>& day, float x,
     FeatureScaler scaler = FitInTwoParts(day);
     scaler.Keep(model);
     model = scaler.ComputeStatistics();
-    scaler.AppendScaled({{7, x, 0}}, scaled);
+    scaler.AppendScaled(std::vector<Feature>{{7, x, 0}}, scaled);
   }
   EXPECT_EQ(scaled.values[0], scaled.values[1]);
   return scaled.values[1];
@@ -282,13 +282,13 @@ TEST(FeatureScalerTest, MergesPartsAndKeepsATrainedModelsStatistics) {
   FeatureScaler whole(format);
   for (const float x : {1, 5}) {
     FeatureScaler part(format);
-    part.Observe({{7, x, 0}, {8, x, 1}});
+    part.Observe(std::vector<Feature>{{7, x, 0}, {8, x, 1}});
     ASSERT_TRUE(whole.Merge(part.Encode()).ok());
   }
   EXPECT_TRUE(absl::IsDataLoss(whole.Merge("short")));
   whole.Keep({{{7, {10, 5}}}, {}});
   SparseFeatures scaled;
-  whole.AppendScaled({{7, 0, 0}, {8, 0, 1}}, scaled);
+  whole.AppendScaled(std::vector<Feature>{{7, 0, 0}, {8, 0, 1}}, scaled);
   // (0 - 10) / 5 as kept, and (0 - 3) / 2 as observed.
   EXPECT_THAT(scaled.values, ::testing::ElementsAre(-2, -1.5));
 }

@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include <memory>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -87,8 +88,9 @@ class Federation {
       const auto pull = h_.Pull(At(client), {key_});
       ASSERT_TRUE(pull->done());
       sums.emplace_back(kDim);
-      steps_.Run({pull->rows_out}, client.batch, kStep,
-                 {absl::MakeSpan(sums.back())});
+      const std::span<const float> weights = pull->rows_out;
+      const std::span<float> sum = sums.back();
+      steps_.Run({&weights, 1}, client.batch, kStep, {&sum, 1});
     }
     for (size_t i = 0; i < clients.size(); ++i) {
       wire::SectionHeader header = At(clients[i]);
