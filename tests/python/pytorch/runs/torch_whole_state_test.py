@@ -99,11 +99,12 @@ def test_a_checkpoint_repairs_an_interrupted_swap(cluster, name):
         swap_in(model, 0.5)
         raise KeyboardInterrupt
     model, run = start(cluster, name)
-    with pytest.raises(paramo.FailedPrecondition, match="a checkpoint"), run:
-        step(model, run)
-    model, run = start(cluster, name)
     with run:
+        for use in model, lambda: copy.deepcopy(model.state_dict()):
+            with pytest.raises(paramo.FailedPrecondition, match="a checkpoint"):
+                use()
         model.load_state_dict(state)
+        assert model().tolist() == [1, 1, 1]
         step(model, run)
     assert stored(cluster, name) == {2}
 

@@ -38,6 +38,7 @@ from paramo.torch.run.step import PROCEED, Step, Verdict
 from paramo.torch.run.stop_request import RunStopped
 from paramo.torch.servers.change_upload import ChangeUpload
 from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.servers.mark_match import MarkMatch
 from paramo.torch.servers.meeting import Meeting
 from paramo.torch.servers.pace import JobPace
 from paramo.torch.servers.publishing import StepClaim
@@ -212,6 +213,9 @@ class OnServers(Placement):
         state.pipeline.tables.before_prediction = self._checks.before_prediction
         self._changes.begin()
         if state.model:
+            self._match = MarkMatch(
+                state.pipeline.tables, self.dense.write_check
+            )
             state.model.store.pin()
             registry(state.cluster).models.add(state.model)
             cleanup.callback(registry(state.cluster).models.remove, state.model)
@@ -237,6 +241,7 @@ class OnServers(Placement):
         if is_first and self._residuals:
             self._residuals.take(discard=startup.has_loaded_moments)
         tables.before_prediction = None
+        tables.role.awaits_load = False
         self._saves.before_step()
         examples = 1 if step.examples is None else step.examples
         receipts = () if self._shared.pushes else self._saves.receipts()

@@ -146,15 +146,19 @@ class WriteCheck:
 
     def check_step(self) -> None:
         """Raises FailedPrecondition if a table is incomplete."""
-        if not self._marked:
-            return
-        marks = Marks(self.cluster)
-        self._ignore([x for x in self._marked if not marks.has(x)])
+        if self._marked and (error := self.find_error("step")):
+            raise error
+
+    def find_error(self, action: str) -> FailedPrecondition | None:
         if self._marked:
-            table = min(self._marked)
-            raise FailedPrecondition(
-                _describe(table), action="step", hint=_remedy(table)
-            )
+            marks = Marks(self.cluster)
+            self._ignore([x for x in self._marked if not marks.has(x)])
+        if not self._marked:
+            return None
+        table = min(self._marked)
+        return FailedPrecondition(
+            _describe(table), action=action, hint=_remedy(table)
+        )
 
     @contextlib.contextmanager
     def loading(self, table: str, seed: int = LOAD_SEED) -> Iterator[Load]:

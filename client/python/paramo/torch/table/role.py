@@ -23,8 +23,8 @@ class Role:
         model: the model's name, or "".
         is_detached: the model's run has ended, so the cluster's dense layers
             would not change with a load.
-        awaits_load: a restart may have dense layers of another step.
-        match: returns the run's `StepMatch`, if it has one.
+        awaits_load: the dense layers may not fit the tables before a load.
+        match: returns the run's `StepMatch` or `MarkMatch`, if it has one.
     """
 
     is_detached = False

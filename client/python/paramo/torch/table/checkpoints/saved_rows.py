@@ -250,7 +250,7 @@ def check_run_is_whole(entries: Iterable[Any]) -> None:
     tensors = (x for x in entries if issubclass(type(x), Tensor | tuple))
     for owner in {x.owner for x in map(_find_copy, tensors) if x}:
         if (match := owner._match()) and match.is_refused:
-            match.check()
+            raise match.error()
 
 
 def _owners_at(
