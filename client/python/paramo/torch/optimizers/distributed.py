@@ -123,7 +123,7 @@ class DistributedOptimizer(RunOptimizer):
         if unknown := options.keys() - _DENSE_OPTIONS:
             raise invalid(
                 f"{min(unknown)}= is not an option of the optimizer",
-                "check its spelling, or "
+                'check its spelling, leave it out with dense="servers", or '
                 "pass options of tables in table_options={...}",
             )
         if not isinstance(sync, Sync | None):

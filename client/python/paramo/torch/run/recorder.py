@@ -127,6 +127,7 @@ class RunRecorder:
             return  # its leader may still have the previous run open
         if plan.action is Action.RESET:
             self._check_unused()
+            self._first_beat = self._heartbeat.version()
 
     def after_load(self, plan: StartPlan) -> None:
         self._plan = plan
@@ -364,7 +365,10 @@ class RunRecorder:
         if not (keeps or has_job or team.size > 1):
             self._check_unused()
         if self._is_lone():
-            self._heartbeat.claim_alone(self._first_beat if keeps else None)
+            # Another trial may have trained the tensors of this run's reset.
+            has_reset = self._plan and self._plan.action is Action.RESET
+            since = self._first_beat if keeps or has_reset else None
+            self._heartbeat.claim_alone(since)
         elif keeps and not self.label:
             self._check_lone_worker()
         self._is_announced = True

@@ -237,14 +237,15 @@ def _create(cluster: Cluster, seeds: dict[str, int]) -> tuple[bool, bool]:
 
 def _describe(table: str) -> str:
     return (
-        f"table {table} is incomplete, because an upload, a load or an import "
-        "has not finished"
+        f"table {table} is incomplete, because an upload, a load, an import or "
+        "a write to the model has not finished"
     )
 
 
 def _remedy(table: str) -> str:
     return (
-        "repeat that write, load a checkpoint, start anew with "
-        'existing="reset", or accept the table '
-        f"with `paramo table drop {mark_name(table)}`"
+        'load a checkpoint, start anew with existing="reset", or accept the '
+        f"table with `paramo table drop {mark_name(table)}`. After an "
+        "interruption within a write, repeat that write. If the run that wrote "
+        "is still open, call its checkpoint()"
     )
