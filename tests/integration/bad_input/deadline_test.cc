@@ -249,6 +249,8 @@ TEST_F(DeadlineTest, W7_ClientThatNeverReadsIsBounded) {
   // It goes on until the answers that wait reach the limit...
   const double limit = kStreamUnsentBytesSoft;
   EXPECT_TRUE(WaitUntil([&] { return request_more() >= limit; })) << sent();
+  // On a busy machine, kWriteTimeoutMs may end the stream in the next loop.
+  EXPECT_TRUE(WaitUntil([] { return Streams() == 1; }));
   // ... and then stops, while others are served as ever.
   for (int i = 0; i < 200; ++i) {
     request_more();
@@ -256,7 +258,6 @@ TEST_F(DeadlineTest, W7_ClientThatNeverReadsIsBounded) {
   }
   EXPECT_LT(sent(), limit + 16 * kMiB);
   ExpectPeakBelow(pid(), resident + 128 * kMiB);
-  EXPECT_TRUE(WaitUntil([] { return Streams() == 1; }));
   stream.Vanish();
   EXPECT_TRUE(WaitUntil([] { return Streams() == 0; }));
   SetUp();  // what the 200 pushes were is not the question
