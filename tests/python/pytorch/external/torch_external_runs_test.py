@@ -162,10 +162,9 @@ def restart_without_a_load(address, name, folder):
             run.optimizer.checkpoint()
         with refused():
             run.optimizer.publish(folder / "versions")
-        run.save(folder / "mixed")
+        with pytest.raises(dcp.CheckpointException, match="load a checkp"):
+            run.save(folder / "mixed")
     with restart() as run:
-        with refused():
-            run.load(folder / "mixed")
         run.load(folder / "good")
         return train(run)
 

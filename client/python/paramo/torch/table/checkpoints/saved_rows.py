@@ -113,12 +113,13 @@ class SavedRows:
             InvalidArgument: it lacks a table's rows, or has older ones.
         """
         unsaved.check_saved(state)
-        check_run_is_whole([state])
         if isinstance(state, dict | list):
             for value in state.values() if isinstance(state, dict) else state:
                 SavedRows.check_save(value)
-        elif (copy := _find_copy(state)) and copy.steps != copy.owner._steps:
-            raise copy.owner.refusal()
+        elif copy := _find_copy(state):
+            copy.owner._check_whole()
+            if copy.steps != copy.owner._steps:
+                raise copy.owner.refusal()
 
     def note_memory(self, rows: Any) -> None:
         """Takes a copy of the rows, or the weight that becomes the table, whose
@@ -182,6 +183,10 @@ class SavedRows:
 
     def refusal(self) -> InvalidArgument:
         return invalid(self._old_copy(), _GET_AGAIN)
+
+    def _check_whole(self) -> None:
+        if (match := self._match()) and match.is_refused:
+            raise match.error()
 
     def _expire(self, storages: set[Any]) -> None:
         """Applies the rule to these storages of `_fresh`."""
@@ -247,10 +252,9 @@ def check_usable(entries: Collection[Any]) -> None:
 
 def check_run_is_whole(entries: Iterable[Any]) -> None:
     """Raises FailedPrecondition for rows of a restart that must load first."""
-    tensors = (x for x in entries if issubclass(type(x), Tensor | tuple))
+    tensors = (x for x in entries if issubclass(type(x), Tensor))
     for owner in {x.owner for x in map(_find_copy, tensors) if x}:
-        if (match := owner._match()) and match.is_refused:
-            raise match.error()
+        owner._check_whole()
 
 
 def _owners_at(
