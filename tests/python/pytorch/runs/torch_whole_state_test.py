@@ -211,6 +211,17 @@ def test_a_trial_cannot_read_a_model_that_another_has_trained(address, name):
             model()
 
 
+def test_an_open_module_is_refused_after_another_connections_run(address, name):
+    with resumed(address, name) as (model, run):
+        step(model, run)
+        train(address, name)
+        with pytest.raises(paramo.FailedPrecondition, match="old dense layers"):
+            model.state_dict()
+        run.close()
+        with pytest.raises(paramo.FailedPrecondition, match="a later run"):
+            model()
+
+
 @contextlib.contextmanager
 def resumed(address, name):
     model = Counter()

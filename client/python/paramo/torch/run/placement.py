@@ -248,6 +248,9 @@ class SavePlacement(_Part):
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         """Loads the result of `state_dict`, on every worker."""
 
+    def check_reads(self) -> None:
+        """Until the next step, another run may train the model."""
+
     def note_load(self, tensors: Collection[Tensor]) -> None:
         """Precedes the load of one module's dense parameters and buffers."""
 

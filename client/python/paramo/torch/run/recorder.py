@@ -268,8 +268,8 @@ class RunRecorder:
         model = self._state.model
         if not (model and model.parts.tables) or self._state.cluster.closed:
             return
-        has_only_read = self._is_lone() and not model.has_stepped
-        if has_only_read or (is_abrupt and is_alone):
+        may_lag = self._state.pipeline.tables.before_prediction is not None
+        if (may_lag and self._is_lone()) or (is_abrupt and is_alone):
             model.later_runs.note_lone_end()
         elif not is_abrupt:
             model.later_runs.note_end()

@@ -92,6 +92,7 @@ class Saver:
             say(f"step {self._state.progress.steps} was not saved: {error}")
         if is_same_model:
             self._yielded_at = self._state.pipeline.steps.count
+            self.placement.check_reads()
 
     def withholds_changes(self) -> bool:
         """Returns whether a stop's save would lack a load or a write."""

@@ -210,7 +210,7 @@ class OnServers(Placement):
 
     def begin(self, cleanup: contextlib.ExitStack) -> None:
         state = self._state
-        state.pipeline.tables.before_prediction = self._checks.before_prediction
+        self.check_reads()
         self._changes.begin()
         if state.model:
             self._match = MarkMatch(
@@ -337,6 +337,10 @@ class OnServers(Placement):
         with self._state.timing.waiting():
             parts = self._meeting.gather((values, weight))
         return weighted_mean(parts, values)
+
+    def check_reads(self) -> None:
+        tables = self._state.pipeline.tables
+        tables.before_prediction = self._checks.before_prediction
 
     def note_load(self, tensors: Collection[Tensor]) -> None:
         self._changes.before_load(tensors)

@@ -85,8 +85,8 @@ class StepChecks:
             )
 
     def before_prediction(self, rows: Rows) -> None:
-        """Checks a lookup without gradients, or an export, in a process that
-        never stepped."""
+        """Checks a lookup without gradients, or an export, before the first
+        step, or after this thread has started another run of the model."""
         self._watched = self._watched or rows  # one check per forward pass
         if (
             rows is self._watched
@@ -94,8 +94,8 @@ class StepChecks:
             and self._dense.moved()
         ):
             raise FailedPrecondition(
-                f"another process trains {self._name!r}, so this model would "
-                "mix current rows with old dense layers",
+                f"another process trains {self._name!r}, or a later run has, "
+                "so this model would mix current rows with old dense layers",
                 action="read a model with PyTorch",
                 hint="call paramo.torch.attach instead of distribute, or give "
                 "each trial its own name=",
