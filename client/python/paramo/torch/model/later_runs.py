@@ -19,7 +19,7 @@ _TRUSTED_SECONDS = 1.0
 
 class LaterRuns:
     """A closed module keeps its dense layers, but reads the cluster's tables.
-    Each run therefore stores a token before it changes those."""
+    A run that resumes therefore stores a token before it changes those."""
 
     def __init__(self, store: ModelStore) -> None:
         self._store = store
@@ -41,12 +41,13 @@ class LaterRuns:
     def note_start(self, run: Mapping[str, Any]) -> None:
         self._found = run.get(_TRAINER)
 
-    def note_lone_end(self) -> None:
+    def note_abrupt_end(self) -> None:
         """Asks no cluster, and so suits only a run without peers."""
         self._own = {None, self._token, self._found}
 
-    def note_end(self) -> None:
+    def note_end(self, is_outdated: bool) -> None:
         """A missing token shows nothing, because a rename takes it along."""
+        self._exist |= is_outdated
         with contextlib.suppress(ParamoError):
             self._own = {None, self._token, self._store.run().get(_TRAINER)}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from paramo.errors import Aborted, Cancelled
+from paramo.errors import Aborted, Cancelled, FailedPrecondition, ParamoError
 from paramo.internal import Link
 from paramo.torch import foreign
 from paramo.torch.messages import say
@@ -131,13 +131,13 @@ class RunRecorder:
 
     def after_load(self, plan: StartPlan) -> None:
         self._plan = plan
-        if (model := self._state.model) and self._is_first:
-            model.later_runs.note_start(self._store.run())
         if plan.keeps and not plan.renews and self._is_first:
             self._resumed_options = self._store.run().get("script", {})
         if plan.keeps and self._is_first:
             continues = plan.facts.occasion in _CONTINUING
             self._losses.resume(run := self._store.run(), continues)
+            if model := self._state.model:
+                model.later_runs.note_start(run)
             is_untold = self._state.policy.saves_together and not self.label
             if is_untold and continues != run.get(_IS_RESTART, False):
                 self._store.write(run={_IS_RESTART: continues})
@@ -268,11 +268,21 @@ class RunRecorder:
         model = self._state.model
         if not (model and model.parts.tables) or self._state.cluster.closed:
             return
-        may_lag = self._state.pipeline.tables.before_prediction is not None
-        if (may_lag and self._is_lone()) or (is_abrupt and is_alone):
-            model.later_runs.note_lone_end()
-        elif not is_abrupt:
-            model.later_runs.note_end()
+        if not is_abrupt:
+            model.later_runs.note_end(is_outdated=self._is_outdated())
+        elif is_alone:
+            model.later_runs.note_abrupt_end()
+
+    def _is_outdated(self) -> bool:
+        """Whether another run has trained the model while this one was open."""
+        tables = self._state.pipeline.tables
+        if tables.before_prediction and self._is_lone():
+            try:
+                for rows in tables.names:
+                    tables.before_prediction(rows)
+            except ParamoError as error:
+                return isinstance(error, FailedPrecondition)
+        return False
 
     def _is_restart(self) -> bool:
         """Call it before the first step. In a group, only the leader of the
@@ -331,10 +341,12 @@ class RunRecorder:
             ) from failure
 
     def _mark_step(self, is_leader: bool) -> None:
+        plan = self._state.decision.plan
         model = self._state.model
-        is_hybrid = self._state.decision.plan.facts.kind is Kind.HYBRID
+        is_hybrid = plan.facts.kind is Kind.HYBRID
+        resumes = self._is_first and (plan.keeps or self._state.progress.steps)
         with self._store.combining():
-            if model and model.parts.tables and self._is_first and is_leader:
+            if model and model.parts.tables and resumes and is_leader:
                 model.later_runs.mark()
             if self.label:
                 self.label.note_step(is_leader)
