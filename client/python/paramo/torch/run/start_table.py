@@ -60,7 +60,8 @@ _UNFINISHED = Refusal(
     "after run {label!r}",
     "first repeat that run's command, or pass abandon=True to leave the rest "
     "of its data untrained; if its dense layers were on killed workers, also "
-    "load a checkpoint or pass keep_tables=True. To evaluate, call paramo.torch.attach",
+    "load a checkpoint or pass keep_tables=True. To evaluate, call "
+    "paramo.torch.attach",
 )
 _KILLED = Refusal(
     "the last run of {name!r} is unfinished, and without a label "
