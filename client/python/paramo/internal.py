@@ -390,13 +390,13 @@ class Membership:
         self.job._joined()
 
     def await_live_peer(self) -> None:
-        """Precedes a join. A worker that joins a running job skips two steps,
-        which nobody would train if all members were in fact dead. This waits
+        """Precedes a join. A worker that joins a running BSP job skips two
+        rounds, which nobody would train if all members were dead. This waits
         for one member's heartbeat, or until all leases have expired."""
         link = Link(cast(Cluster, self.job._cluster))
         name = self.job.name
         since = time.monotonic()
-        while self.job._core is None:
+        while self.is_bsp and self.job._core is None:
             elapsed_ms = (time.monotonic() - since) * 1000
             live = [x for x in link.sessions(name) if x.is_live]
             is_heard = any(x.silent_ms <= elapsed_ms for x in live)
