@@ -7,7 +7,7 @@
 
 namespace paramo {
 
-// For a repeated field of protobuf, whose iterators are not contiguous ones.
+// Converts protobuf's repeated fields, which std::span does not accept.
 template <typename Array>
 constexpr auto SpanOf(const Array& array) {
   return std::span(array.data(), static_cast<size_t>(array.size()));

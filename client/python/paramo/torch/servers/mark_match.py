@@ -10,8 +10,9 @@ from paramo.torch.table.marks import WriteCheck
 
 
 class MarkMatch:
-    """Is the `StepMatch` of dense layers on the servers. Those have every step,
-    so only an interrupted load or write separates them from the tables."""
+    """Refuses reads while a table or the dense layers have the mark of an
+    unfinished write. It replaces `StepMatch` for dense layers on the servers,
+    which have every step."""
 
     def __init__(self, tables: TableSet, dense: WriteCheck) -> None:
         self._tables = tables

@@ -93,4 +93,4 @@ class Role:
         """Records that the saved dense layers may no longer fit the rows."""
 
     def before_write(self) -> None:
-        """Does the same for a write that is no usual part of the steps."""
+        """As `before_load`, for a write that the steps do not repeat."""

@@ -49,7 +49,7 @@ class WeightWrites:
         self._unusual_at = -1
 
     def has_unusual(self) -> bool:
-        """Whether a write that is no part of training follows the last step."""
+        """Whether a write that the steps do not repeat is the last change."""
         return self._unusual_at == self.steps
 
     def assign(
